@@ -87,7 +87,7 @@ func wantResults(t *testing.T, results []chan string, want ...string) {
 		got = append(got, <-result)
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("results (-want +got):\n%s", diff)
+		t.Errorf("results of the batched calls (-want +got):\n%s", diff)
 	}
 }
 
@@ -196,11 +196,11 @@ func (f *batchFixture) gatedClient() (db *client.Client, arrived <-chan struct{}
 func (f *batchFixture) wantAlone(want int32) {
 	f.t.Helper()
 	if got := f.alone.Load(); got != want {
-		f.t.Errorf("requests sent alone = %d, want %d", got, want)
+		f.t.Errorf("client sent %d unbatched requests, want %d", got, want)
 	}
 }
 
-func TestBatchedWritesAreIndependent(t *testing.T) {
+func TestFailedWriteDoesNotAffectRestOfBatch(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
 	const binary = "ok/\xff\x00\"\n//.."
@@ -224,7 +224,7 @@ func TestBatchedWritesAreIndependent(t *testing.T) {
 	f.waitForValue(binary, binary)
 }
 
-func TestBatchedReadsAreIndependent(t *testing.T) {
+func TestFailedReadDoesNotAffectRestOfBatch(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	large := strings.Repeat("x", 100<<10)
@@ -240,7 +240,7 @@ func TestBatchedReadsAreIndependent(t *testing.T) {
 	f.wantAlone(3)
 }
 
-func TestCallsSurviveFailedBatch(t *testing.T) {
+func TestCallsAreRetriedSeparatelyIfBatchFails(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		action    action
@@ -270,7 +270,7 @@ func TestCallsSurviveFailedBatch(t *testing.T) {
 	}
 }
 
-func TestWriteCancelledBeforeItsBatchIsNotSent(t *testing.T) {
+func TestCancelledWriteIsRemovedFromUnsentBatch(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -284,7 +284,7 @@ func TestWriteCancelledBeforeItsBatchIsNotSent(t *testing.T) {
 	f.wantAbsent("ok/a")
 }
 
-func TestBatchOutlivesImpatientCallers(t *testing.T) {
+func TestBatchContinuesWhenSomeCallersGiveUp(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	db, arrived, resume := f.gatedClient()
@@ -316,7 +316,7 @@ func TestCancelledBatchedWriteCannotOverwriteNextWrite(t *testing.T) {
 	resume()
 	wantResults(t, results[1:], "1")
 	if got := f.get("ok/a").Value; got != "new" {
-		t.Errorf("value = %q, want %q", got, "new")
+		t.Errorf("value after the cancelled write reached the node = %q, want %q", got, "new")
 	}
 }
 
@@ -343,7 +343,7 @@ func TestHungBatchLeavesTimeToRetry(t *testing.T) {
 	wantResults(t, results, "1", "text", "1")
 }
 
-func TestIneligibleCallsAreSentAlone(t *testing.T) {
+func TestLoneLargeOrTracedWritesAreNotBatched(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	db := f.client(forward)
@@ -380,13 +380,13 @@ func TestQuotaAppliesToEachBatchedWrite(t *testing.T) {
 }
 
 // This test is not parallel, because other tests would take series from the process-wide pool.
-func TestFullDedupTableRejectsOnlyNewSeriesInBatch(t *testing.T) {
+func TestBatchPartlySucceedsWhenDedupTableIsFull(t *testing.T) {
 	c := harness.Start(t, harness.Options{Nodes: 1, NoLB: true, NodeEnv: []string{"GOMEMLIMIT=200MiB"}})
 	url := "http://" + c.Nodes[0].HTTP
 	db := clientFor(t, client.Config{URLs: []string{url}})
 
 	filled := 0
-	harness.Until(t, "the table to fill up", func() bool {
+	harness.Until(t, "the deduplication table to fill up", func() bool {
 		wantResults(t, sendBatch(t, db, writer(t.Context(), client.Put("known", "1", 0))), "ok")
 		writes := make([]string, 1000)
 		for i := range writes {
@@ -408,7 +408,7 @@ func TestFullDedupTableRejectsOnlyNewSeriesInBatch(t *testing.T) {
 		getter(t.Context(), "known"), getter(t.Context(), "new")), "2", "not found")
 }
 
-func TestHeldKeyDoesNotDelayItsBatch(t *testing.T) {
+func TestBlockedWriteDoesNotDelayRestOfBatch(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
 	db := f.client(forward)
@@ -427,11 +427,11 @@ func TestHeldKeyDoesNotDelayItsBatch(t *testing.T) {
 
 	f.wantAlone(1)
 	if free, held := f.get("ok/free").ETag, f.get("ok/held").ETag; free >= held {
-		t.Errorf("free key's ETag = %d, want less than the held key's %d", free, held)
+		t.Errorf("the unblocked write has ETag %d, want it to commit before the blocked write (ETag %d)", free, held)
 	}
 }
 
-func TestConcurrentCallsShareRequests(t *testing.T) {
+func TestConcurrentCallsAreBatched(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{TLS: true})
 	follower := c.Followers()[0]
@@ -459,7 +459,7 @@ func TestConcurrentCallsShareRequests(t *testing.T) {
 			wg.Wait()
 
 			if got, calls := requests.Load(), int32(2*goroutines*rounds); got > calls/3 {
-				t.Errorf("%d calls took %d requests, want at most %d", calls, got, calls/3)
+				t.Errorf("client sent %d concurrent calls in %d HTTP requests, want at most %d", calls, got, calls/3)
 			}
 		})
 	}
@@ -480,11 +480,11 @@ func checkReadAfterWrite(t *testing.T, db *client.Client, key, value string) {
 	}
 }
 
-func TestBatchedWritesAreWithdrawnDuringOutage(t *testing.T) {
+func TestBatchedWriteIsNotAppliedIfItTimesOutDuringOutage(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
 	c.Nodes[0].Kill()
-	harness.Until(t, "the balancer to notice", func() bool {
+	harness.Until(t, "the balancer to notice that the node is down", func() bool {
 		return c.Do(http.MethodGet, "http://"+c.Admin+"/readyz", "").Status != http.StatusOK
 	})
 

@@ -25,7 +25,7 @@ func TestBatchedPutsPreserveValues(t *testing.T) {
 		for i, want := range values {
 			wantResults(t, results[i:i+1], "ok")
 			if got := f.get(fmt.Sprint("ok/", i)).Value; got != want {
-				t.Errorf("value = %q, want %q", got, want)
+				t.Errorf("value stored by a batched put = %q, want %q", got, want)
 			}
 		}
 	}
@@ -33,7 +33,7 @@ func TestBatchedPutsPreserveValues(t *testing.T) {
 }
 
 // If nodes changed their formatting, the client would silently fall back to package json.
-func TestScanPutResultsMatchesNodeFormat(t *testing.T) {
+func TestFastParserAcceptsRealBatchResponse(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
 	body := c.Do(http.MethodPost, "http://"+c.Frontend+"/kv/batch", `{"writes":[

@@ -41,7 +41,7 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 }
 
 // A server that responds to everything with 200 must not be mistaken for a cluster.
-func TestNonDengineServerIsDetected(t *testing.T) {
+func TestClientDetectsThatServerIsNotDengine(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{"<html>", "{}"} {
 		db := fakeClient(t, 0, func(*http.Request) (*http.Response, error) {

@@ -37,7 +37,7 @@ func deadIdleConnectionsAreClosed(f *fixture) {
 
 	c := f.connect(url)
 	created := c.start("wait-together @a")
-	harness.Until(f.t, "four connections", func() bool { return opened.Load() >= 4 })
+	harness.Until(f.t, "the client to open four connections", func() bool { return opened.Load() >= 4 })
 	f.do(f.put("@a", "1"))
 	created("ok")
 
@@ -139,7 +139,7 @@ func TestDialSkipsDeadAddresses(t *testing.T) {
 	defer conn.Close()
 
 	if got, want := conn.RemoteAddr().String(), ln.Addr().String(); got != want {
-		t.Errorf("connected to %s, want %s", got, want)
+		t.Errorf("client connected to %s, want the only live address, %s", got, want)
 	}
 }
 
@@ -166,7 +166,7 @@ func watchFailsOver(f *fixture) {
 func shortWaitsFailOver(f *fixture) {
 	f.do(f.put("@a", "1"))
 	c := f.connect(f.proxy(func(*http.Request, string) action { return hang }), f.url)
-	harness.Until(f.t, "a wait to see the key", func() bool { return c.run(f.key("wait-for @a 0 1")) == "1" })
+	harness.Until(f.t, "a long poll to return the key's value", func() bool { return c.run(f.key("wait-for @a 0 1")) == "1" })
 }
 
 func watchRetriesProxyErrors(f *fixture) {

@@ -38,7 +38,7 @@ func oneTimeoutDoesNotSwitchServer(f *fixture) {
 
 	c := f.connect(first, second)
 	created := c.start("wait-together @a")
-	harness.Until(f.t, "four connections", func() bool { return opened.Load() >= 4 })
+	harness.Until(f.t, "the client to open four connections", func() bool { return opened.Load() >= 4 })
 	f.do(f.put("@a", "1"))
 	created("ok")
 	before := opened.Load()
@@ -49,10 +49,10 @@ func oneTimeoutDoesNotSwitchServer(f *fixture) {
 	c.want("get @a", "1")
 
 	if n := strayRequests.Load(); n != 0 {
-		f.t.Errorf("second address received %d requests, want 0", n)
+		f.t.Errorf("the second server received %d requests after a single timeout on the first, want 0", n)
 	}
 	if n := opened.Load() - before; n != 0 {
-		f.t.Errorf("the client opened %d new connections, want 0", n)
+		f.t.Errorf("the client opened %d new connections after a single timeout, want 0", n)
 	}
 }
 
@@ -103,7 +103,7 @@ func retryUsesNewConnection(f *fixture) {
 
 	c := f.connectWith(client.Config{URLs: []string{url}, Timeout: 1800 * time.Millisecond})
 	created := c.start("wait-together @a")
-	harness.Until(f.t, "four connections", func() bool { return opened.Load() >= 4 })
+	harness.Until(f.t, "the client to open four connections", func() bool { return opened.Load() >= 4 })
 	f.do(f.put("@a", "1"))
 	created("ok")
 

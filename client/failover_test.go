@@ -77,7 +77,7 @@ func checkBatched(t *testing.T, metrics map[string]float64, class string) {
 
 	t.Logf("%.0f %ss took %.0f requests", operations, class, requests)
 	if limit := operations * 3 / 4; requests >= limit {
-		t.Errorf("%s requests = %.0f, want fewer than %.0f", class, requests, limit)
+		t.Errorf("number of %s requests at the balancer = %.0f, want fewer than %.0f with batching", class, requests, limit)
 	}
 }
 
@@ -181,7 +181,7 @@ func (w *sharedWorkload) checkHistory() {
 			w.t.Fatal(err)
 		}
 		if got.value != strconv.Itoa(want) {
-			w.t.Errorf("%s = %s, want %d", key, got.value, want)
+			w.t.Errorf("final value of %s = %s, want %d (the number of acknowledged increments)", key, got.value, want)
 		}
 	}
 
@@ -198,7 +198,7 @@ func (w *sharedWorkload) checkHistory() {
 	}
 	for key, history := range byKey {
 		if got := porcupine.CheckOperationsTimeout(model, history, harness.WaitTimeout); got != porcupine.Ok {
-			w.t.Errorf("linearizability of %s = %v, want %v", key, got, porcupine.Ok)
+			w.t.Errorf("linearizability check of key %s returned %v, want %v", key, got, porcupine.Ok)
 		}
 	}
 	w.t.Logf("checked %d calls", len(w.history))

@@ -14,7 +14,7 @@ import (
 
 // During an election, a healthy server rejects a batch but holds a lone write. Moving on would be
 // a mistake, because the next address may be the leader that has just hung.
-func TestRejectedBatchDoesNotSwitchAddress(t *testing.T) {
+func TestClientStaysOnServerThatRejectsOneBatch(t *testing.T) {
 	t.Parallel()
 	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
 	healthy := f.proxy(firstThen(http.StatusServiceUnavailable, forward))
@@ -28,7 +28,7 @@ func TestRejectedBatchDoesNotSwitchAddress(t *testing.T) {
 
 	wantResults(t, results, "1", "1")
 	if got := strayRequests.Load(); got != 0 {
-		t.Errorf("requests to the next address = %d, want 0", got)
+		t.Errorf("the second server received %d requests after the first rejected a batch, want 0", got)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestCancelledWritesCannotOverwriteLaterWrites(t *testing.T) {
 	wantResults(t, results[len(cancels):], "1")
 	for key, want := range map[string]string{"ok/put": "new", "ok/txn": "new", "ok/dir/a": "not found"} {
 		if got := getter(t.Context(), key)(f.other); got != want {
-			t.Errorf("Get(%q) = %q, want %q", key, got, want)
+			t.Errorf("after the cancelled writes reached the node, Get(%q) = %q, want %q", key, got, want)
 		}
 	}
 }

@@ -91,7 +91,7 @@ func waitEscapesSlashesOnlyIfNeeded(f *fixture) {
 		f.do(f.put("@"+key, "1"))
 		c.want("wait @"+escape(key)+" 0", "1")
 		if got := sent.Load(); got != "/kv/"+want {
-			f.t.Errorf("path for key %q = %s, want /kv/%s", key, got, want)
+			f.t.Errorf("request path for key %q = %s, want /kv/%s", key, got, want)
 		}
 	}
 }

@@ -23,48 +23,48 @@ import (
 
 // scenarios lists the behaviour that the Go and Python clients must have in common.
 var scenarios = map[string]func(*fixture){
-	"basic operations work":              basicOperationsWork,
-	"binary keys round-trip":             binaryKeysRoundTrip,
-	"dead addresses are skipped":         deadAddressesAreSkipped,
-	"retried writes execute once":        retriedWritesExecuteOnce,
-	"writes reuse series":                writesReuseSeries,
-	"quota rejection settles write":      quotaRejectionSettlesWrite,
-	"held write is withdrawn":            heldWriteIsWithdrawn,
-	"truncated response is retried":      truncatedResponseIsRetried,
-	"short waits fail over":              shortWaitsFailOver,
-	"rejected retry stays in doubt":      rejectedRetryStaysInDoubt,
-	"leases survive lost responses":      leasesSurviveLostResponses,
-	"lock excludes other clients":        lockExcludesOtherClients,
-	"stolen lock is lost":                stolenLockIsLost,
-	"unrenewed lock is lost":             unrenewedLockIsLost,
-	"deleted registration is restored":   deletedRegistrationIsRestored,
-	"blocking calls survive outage":      blockingCallsSurviveOutage,
-	"list and watch read all pages":      listAndWatchReadAllPages,
-	"watch resyncs after too_old":        watchResyncsAfterTooOld,
-	"wait sees creation and deletion":    waitSeesCreationAndDeletion,
-	"lock excludes other threads":        lockExcludesOtherThreads,
-	"reads specify consistency":          readsSpecifyConsistency,
-	"dead idle connections are closed":   deadIdleConnectionsAreClosed,
-	"hung TLS handshake times out":       hungHandshakeTimesOut,
-	"watch fails over":                   watchFailsOver,
-	"watch retries proxy errors":         watchRetriesProxyErrors,
-	"calls to hung server time out":      callsToHungServerTimeOut,
-	"blocked watch can be stopped":       blockedWatchCanBeStopped,
-	"counter keeps its initial TTL":      counterKeepsInitialTTL,
-	"one timeout does not switch server": oneTimeoutDoesNotSwitchServer,
-	"short calls fail over":              shortCallsFailOver,
-	"sole address gets full timeout":     soleAddressGetsFullTimeout,
-	"slow upload is not restarted":       slowUploadIsNotRestarted,
-	"retry uses new connection":          retryUsesNewConnection,
-	"large held write is withdrawn":      largeHeldWriteIsWithdrawn,
-	"write is not silently resent":       writeIsNotSilentlyResent,
-	"oversized value is rejected":        oversizedValueIsRejected,
-	"tokens and TLS are enforced":        tokensAndTLSAreEnforced,
+	"basic operations work":               basicOperationsWork,
+	"binary keys round-trip":              binaryKeysRoundTrip,
+	"dead addresses are skipped":          deadAddressesAreSkipped,
+	"retried writes execute once":         retriedWritesExecuteOnce,
+	"writes reuse deduplication records":  writesReuseSeries,
+	"quota error is final after a retry":  quotaRejectionSettlesWrite,
+	"client cancels stalled write":        heldWriteIsWithdrawn,
+	"truncated response is retried":       truncatedResponseIsRetried,
+	"waits with short timeouts fail over": shortWaitsFailOver,
+	"rejected retry has unknown outcome":  rejectedRetryStaysInDoubt,
+	"leases survive lost responses":       leasesSurviveLostResponses,
+	"lock excludes other clients":         lockExcludesOtherClients,
+	"stolen lock is lost":                 stolenLockIsLost,
+	"unrenewed lock is lost":              unrenewedLockIsLost,
+	"deleted registration is restored":    deletedRegistrationIsRestored,
+	"blocking calls survive outage":       blockingCallsSurviveOutage,
+	"list and watch read all pages":       listAndWatchReadAllPages,
+	"watch resyncs after falling behind":  watchResyncsAfterTooOld,
+	"wait sees creation and deletion":     waitSeesCreationAndDeletion,
+	"lock excludes other threads":         lockExcludesOtherThreads,
+	"reads specify consistency":           readsSpecifyConsistency,
+	"dead idle connections are closed":    deadIdleConnectionsAreClosed,
+	"hung TLS handshake times out":        hungHandshakeTimesOut,
+	"watch fails over":                    watchFailsOver,
+	"watch retries proxy errors":          watchRetriesProxyErrors,
+	"calls to hung server time out":       callsToHungServerTimeOut,
+	"blocked watch can be stopped":        blockedWatchCanBeStopped,
+	"counter keeps its initial TTL":       counterKeepsInitialTTL,
+	"one timeout does not switch server":  oneTimeoutDoesNotSwitchServer,
+	"calls with short timeouts fail over": shortCallsFailOver,
+	"sole address gets full timeout":      soleAddressGetsFullTimeout,
+	"slow upload is not restarted":        slowUploadIsNotRestarted,
+	"retry uses new connection":           retryUsesNewConnection,
+	"client cancels large stalled write":  largeHeldWriteIsWithdrawn,
+	"write is not silently resent":        writeIsNotSilentlyResent,
+	"oversized value is rejected":         oversizedValueIsRejected,
+	"tokens and TLS are enforced":         tokensAndTLSAreEnforced,
 
-	"proxy's 200 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusOK),
-	"proxy's 400 after withdrawal is ignored": proxyAnswersWithdrawal(http.StatusBadRequest),
-	"proxy's 499 after withdrawal is ignored": proxyAnswersWithdrawal(499),
-	"proxy cannot settle write":               proxyCannotSettleWrite,
+	"proxy's 200 after half-close is ignored": proxyAnswersWithdrawal(http.StatusOK),
+	"proxy's 400 after half-close is ignored": proxyAnswersWithdrawal(http.StatusBadRequest),
+	"proxy's 499 after half-close is ignored": proxyAnswersWithdrawal(499),
+	"proxy's response leaves outcome unknown": proxyCannotSettleWrite,
 	"wait escapes slashes only if needed":     waitEscapesSlashesOnlyIfNeeded,
 }
 
@@ -412,7 +412,7 @@ func stolenLockIsLost(f *fixture) {
 	c.want("put-locked @a 1", "condition failed")
 	c.want("release", "lock lost")
 	if got := f.get("locks/@between-renewals").Value; got != "thief" {
-		f.t.Errorf("lock value after the former holder's release = %q, want thief", got)
+		f.t.Errorf("after the former holder released a stolen lock, its value = %q, want the new holder's (thief)", got)
 	}
 
 	c.want("lock @at-a-renewal 3 60", "ok")
@@ -656,13 +656,13 @@ func worksWithGreenThreads(f *fixture, library string) {
 	}
 }
 
-// This is the Python version of TestWriteIsNotRetriedAfterLongPause.
+// This is the Python version of TestWriteIsNotRetriedAfterLongProcessPause.
 func writeIsNotRetriedAfterSuspend(f *fixture) {
 	f.connect(lossyProxy(f, func(*http.Request, string) {})).want("put-with-pause @a 1", "outcome unknown")
 }
 
 // Pressing Ctrl-C while a lock is being written must not leave its key behind. See
-// TestCanceledPutLeavesNoKey for Go.
+// TestCancellingLockOrRegisterLeavesNoKeyBehind for Go.
 func interruptedLockLeavesNoKey(f *fixture) {
 	puts := 0
 	c := f.connect(f.proxy(func(_ *http.Request, body string) action {

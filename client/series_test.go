@@ -68,7 +68,7 @@ func writesReuseSeries(f *fixture) {
 		id, _, _ := strings.Cut(rest, ":")
 		records[id] = true
 		if status := w.sendTo(f.t, f.url); status != http.StatusOK && status != http.StatusUnprocessableEntity {
-			f.t.Errorf("status of a delayed duplicate = %d, want 200 or 422", status)
+			f.t.Errorf("resending an old write returned status %d, want 200 or 422", status)
 		}
 	}
 
@@ -92,7 +92,7 @@ func quotaRejectionSettlesWrite(f *fixture) {
 	f.t.Cleanup(func() { _ = n.Close() })
 	f.url = "http://" + ports[1]
 
-	harness.Until(f.t, "the node to enforce the quota and series", func() bool {
+	harness.Until(f.t, "the node to enforce the quota and reject out-of-order writes", func() bool {
 		series := "dengine-series:" + rand.Text()
 		const body = `{"then":[{"put":"a","value":"1"},{"add":"n","by":1}]}`
 		full := sentWrite{series + ":2", body}.sendTo(f.t, f.url) == http.StatusInsufficientStorage

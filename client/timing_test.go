@@ -74,7 +74,7 @@ func TestWriteRetryTimeIsBounded(t *testing.T) {
 
 // Simulate a process that is paused during its first attempt for so long that the cluster forgets
 // the Idempotency-Key.
-func TestWriteIsNotRetriedAfterLongPause(t *testing.T) {
+func TestWriteIsNotRetriedAfterLongProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		attempts := 0
 		db := fakeClient(t, 0, func(*http.Request) (*http.Response, error) {
@@ -84,7 +84,7 @@ func TestWriteIsNotRetriedAfterLongPause(t *testing.T) {
 		})
 
 		if _, err := db.Do(t.Context(), client.Add("a", 1)); !errors.Is(err, client.ErrUnavailable) {
-			t.Errorf("Do = %v, want ErrUnavailable", err)
+			t.Errorf("write error after a 10-minute process pause = %v, want ErrUnavailable", err)
 		}
 		if attempts != 1 {
 			t.Errorf("write was sent %d times, want once", attempts)
@@ -216,7 +216,7 @@ func TestWatchFailsOverFromHungServer(t *testing.T) {
 
 // Services often pass in their own requests' contexts, which may be cancelled before an attempt
 // times out. The client must still switch away from a hung server.
-func TestCanceledCallsFailOverFromHungServer(t *testing.T) {
+func TestClientLeavesHungServerAfterCallIsCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
@@ -229,7 +229,7 @@ func TestCanceledCallsFailOverFromHungServer(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			timer := time.AfterFunc(2*time.Second, cancel)
 			if err := db.Delete(ctx, "a"); !errors.Is(err, want) {
-				t.Errorf("call %d: Delete = %v, want %v", i+1, err, want)
+				t.Errorf("with the first server hung, Delete call %d returned %v, want %v", i+1, err, want)
 			}
 			timer.Stop()
 			cancel()
@@ -239,7 +239,7 @@ func TestCanceledCallsFailOverFromHungServer(t *testing.T) {
 
 // Each call is too short to fail over by itself, but their waits add up until the client switches
 // servers.
-func TestShortCallsFailOverFromHungServer(t *testing.T) {
+func TestClientLeavesHungServerAfterManyShortTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 50*time.Millisecond, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
@@ -261,7 +261,7 @@ func TestShortCallsFailOverFromHungServer(t *testing.T) {
 
 // Concurrent calls whose deadlines are shorter than the server's latency must not make the client
 // switch to the next address, which is dead.
-func TestShortDeadlinesDoNotSwitchServer(t *testing.T) {
+func TestClientStaysOnHealthyServerDespiteShortTimeouts(t *testing.T) {
 	limits := []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond}
 	for _, limit := range limits {
 		synctest.Test(t, func(t *testing.T) {
@@ -282,10 +282,10 @@ func TestShortDeadlinesDoNotSwitchServer(t *testing.T) {
 
 				start := time.Now()
 				if err := db.Delete(t.Context(), "a"); err != nil {
-					t.Fatalf("Delete after calls with a %v timeout: %v", limit, err)
+					t.Fatalf("after earlier calls timed out in %v, Delete failed: %v", limit, err)
 				}
 				if took := time.Since(start); took != latency {
-					t.Fatalf("Delete after calls with a %v timeout took %v, want %v", limit, took, latency)
+					t.Fatalf("after earlier calls timed out in %v, Delete took %v, want %v", limit, took, latency)
 				}
 			}
 		})
@@ -294,7 +294,7 @@ func TestShortDeadlinesDoNotSwitchServer(t *testing.T) {
 
 // A wait that expires without seeing a change must not make the client switch addresses, since the
 // next one may be dead.
-func TestExpiredWaitDoesNotSwitchServer(t *testing.T) {
+func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host != "a:1" {
@@ -309,7 +309,7 @@ func TestExpiredWaitDoesNotSwitchServer(t *testing.T) {
 		for range 2 {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			if _, err := db.Wait(ctx, "a", 1); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Wait error = %v, want context.DeadlineExceeded", err)
+				t.Errorf("Wait on an unchanged key returned %v, want context.DeadlineExceeded", err)
 			}
 			cancel()
 		}
@@ -335,7 +335,7 @@ func TestRejectedWriteHasKnownOutcome(t *testing.T) {
 				t.Fatalf("timeout %v: Delete = %v, want ErrUnavailable", timeout, err)
 			}
 			if errors.Is(err, client.ErrOutcomeUnknown) {
-				t.Fatalf("timeout %v: Delete = %v, want a known outcome", timeout, err)
+				t.Fatalf("timeout %v: Delete = %v, want a definite failure because the server rejected every attempt", timeout, err)
 			}
 		})
 	}
@@ -419,7 +419,7 @@ func TestLockRenewsAndExpiresOnSchedule(t *testing.T) {
 		<-lock.Context.Done()
 
 		if diff := cmp.Diff([]time.Duration{34 * time.Second, 67 * time.Second}, s.renewals); diff != "" {
-			t.Errorf("renewal times (-want +got):\n%s", diff)
+			t.Errorf("lock renewal times (-want +got):\n%s", diff)
 		}
 		// The TTL is measured from when the last renewal was sent, at 66 s, rather than from its
 		// response.
@@ -430,7 +430,7 @@ func TestLockRenewsAndExpiresOnSchedule(t *testing.T) {
 			t.Errorf("lock expires after %v, want %v", got, want)
 		}
 		if err := lock.Release(); !errors.Is(err, client.ErrLockLost) {
-			t.Errorf("Release = %v, want ErrLockLost", err)
+			t.Errorf("releasing a lost lock returned %v, want ErrLockLost", err)
 		}
 	})
 }
@@ -449,15 +449,15 @@ func TestReleaseDuringOutageDoesNotReportLockLost(t *testing.T) {
 		err = lock.Release()
 
 		if !errors.Is(err, client.ErrUnavailable) {
-			t.Errorf("Release = %v, want ErrUnavailable", err)
+			t.Errorf("releasing a lock during an outage returned %v, want ErrUnavailable", err)
 		}
 		if errors.Is(err, client.ErrLockLost) {
-			t.Errorf("Release = %v, want an error that does not match ErrLockLost", err)
+			t.Errorf("releasing a lock during an outage returned %v, want an error that does not match ErrLockLost", err)
 		}
 	})
 }
 
-func TestCanceledPutLeavesNoKey(t *testing.T) {
+func TestCancellingLockOrRegisterLeavesNoKeyBehind(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *client.Client){
 		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour) },
 		"Register": func(ctx context.Context, db *client.Client) { _, _ = db.Register(ctx, "a", "up", time.Hour) },

@@ -17,7 +17,7 @@ import (
 
 // net/http returns a connection to its pool even after a withdrawal has half-closed it. If the next
 // write picks that connection, it must not count as sent or as a server failure.
-func TestHalfClosedConnectionIsSkipped(t *testing.T) {
+func TestClientDoesNotReuseHalfClosedConnection(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -42,7 +42,7 @@ func TestHalfClosedConnectionIsSkipped(t *testing.T) {
 	}
 
 	if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
-		t.Fatalf("first Put = %v, want success because it was withdrawn too late", err)
+		t.Fatalf("first Put = %v, want success because the server responded with 200 after the half-close", err)
 	}
 
 	_, err = db.Put(t.Context(), "a", "2", 0)
@@ -76,7 +76,7 @@ func TestGarbageCollectedClientClosesConnections(t *testing.T) {
 }
 
 // A key is sent in the URL only if no proxy would rewrite or reject it.
-func TestOnlySafeKeysAreSentInURL(t *testing.T) {
+func TestKeyIsSentInBodyUnlessItIsURLSafe(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]string{
 		"users/a.b:7": "PUT /kv/users/a.b:7?ttl=1m0s", "txn": "PUT /kv/txn?ttl=1m0s",

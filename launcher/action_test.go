@@ -105,7 +105,7 @@ func TestPausedProcessCanBeResumedOrStopped(t *testing.T) {
 		c.do("pause", name)
 		pid := c.process(name).PID
 		if message := c.do(action, name); strings.Contains(message, "SIGKILL") {
-			t.Errorf("%s of paused %s printed %q, want no fallback to SIGKILL", action, name, message)
+			t.Errorf("`%s %s` on a paused process printed %q, want no fallback to SIGKILL", action, name, message)
 		}
 		if harness.Alive(pid) {
 			t.Errorf("paused process %s is still alive after %s", name, action)
@@ -127,13 +127,13 @@ func TestCommandsAcceptLeaderAndFollowerAliases(t *testing.T) {
 
 	leader := c.leader()
 	if m := c.do("restart", "follower"); strings.HasPrefix(m, leader) {
-		t.Errorf("restart follower printed %q, want a node other than the leader", m)
+		t.Errorf("`restart follower` printed %q, want a node other than the leader", m)
 	}
 
 	from := len(c.events.all())
 	leader = c.leader()
 	if m := c.do("kill", "leader"); !strings.HasPrefix(m, leader+" ") {
-		t.Errorf("kill leader printed %q, want it to start with %s", m, leader)
+		t.Errorf("`kill leader` printed %q, want it to start with %s", m, leader)
 	}
 
 	e := c.waitForEvent(from, report.EventLeader)
@@ -150,7 +150,7 @@ func TestCommandsAcceptLeaderAndFollowerAliases(t *testing.T) {
 	}
 	wantContains(t, "failover message", message, "; no leader for ")
 	if current := c.leader(); current != e.Leader {
-		t.Errorf("the event reports leader %s, but the status reports %s", e.Leader, current)
+		t.Errorf("the failover event reports leader %s, but the status reports %s", e.Leader, current)
 	}
 
 	for _, name := range []string{"leader", "follower"} {
@@ -178,7 +178,7 @@ func TestMajorityLossAndRecoveryAreReported(t *testing.T) {
 		t.Error("quorum.OK = true after killing two of three nodes, want false")
 	}
 	if quorum.Running != 1 || quorum.Needed != 2 {
-		t.Errorf("got %d running voters with %d needed, want 1 with 2 needed", quorum.Running, quorum.Needed)
+		t.Errorf("status reports %d running voters and a quorum size of %d, want 1 and 2", quorum.Running, quorum.Needed)
 	}
 
 	c.do("kill", "n3")
@@ -190,7 +190,7 @@ func TestMajorityLossAndRecoveryAreReported(t *testing.T) {
 }
 
 // Unlike the CLI, the balancer's live page does not include a command line in its requests.
-func TestEventIsAttributedToLivePageButton(t *testing.T) {
+func TestEventSaysWhenActionCameFromWebPage(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, nil)
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -206,7 +206,7 @@ func TestEventIsAttributedToLivePageButton(t *testing.T) {
 
 	want := "lb was paused by a button on the balancer's page"
 	if got := c.waitForEvent(0, report.EventPause).Message; got != want {
-		t.Errorf("event message = %q, want %q", got, want)
+		t.Errorf("message of the pause event = %q, want %q", got, want)
 	}
 }
 
@@ -231,7 +231,7 @@ func TestUnexpectedExitIsReportedWithLogs(t *testing.T) {
 		wantSIGKILL(t, name, e.Exit)
 		wantContains(t, "log excerpt of "+name, strings.Join(e.Log, "\n"), `"msg":"`)
 		if e.Start != name {
-			t.Errorf("the event suggests starting %q, want %q", e.Start, name)
+			t.Errorf("the crash report suggests restarting process %q, want %q", e.Start, name)
 		}
 
 		// The process must not be restarted automatically.
@@ -259,7 +259,7 @@ func TestFailedRestartLeavesClusterRunning(t *testing.T) {
 	s := c.status()
 	wantState(t, s.Nodes[1].Status, process.StateExited)
 	if s.Quorum.Running != 2 {
-		t.Errorf("running voters = %d, want 2", s.Quorum.Running)
+		t.Errorf("%d voters are running after n2 failed to restart, want 2", s.Quorum.Running)
 	}
 
 	write(original)

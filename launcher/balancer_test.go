@@ -53,7 +53,7 @@ func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := resp.Header.Get("Dengine-Outcome"); got != "" {
-		t.Errorf("outcome of a batch = %q (status %d), want none", got, resp.Status)
+		t.Errorf("batch response from HAProxy has Dengine-Outcome %q (status %d), want no such header", got, resp.Status)
 	}
 
 	c.do("restart", "lb")
@@ -68,13 +68,13 @@ func TestClusterRunsWithoutBalancer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })
 	if s := c.waitForLeader(); s.Balancer != nil {
-		t.Errorf("balancer status = %+v, want nil", s.Balancer)
+		t.Errorf("balancer status = %+v, want nil when the balancer is disabled", s.Balancer)
 	}
 	c.wantRejected("kill", "lb", `unknown process "lb"`)
 }
 
 // Clients only connect through the balancer, so status and wait must fail while it is unavailable.
-func TestStatusAndWaitFailWhileBalancerIsUnavailable(t *testing.T) {
+func TestUnavailableBalancerMakesStatusAndWaitFail(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
 	wantUnavailable := func(reason string) {
@@ -82,7 +82,7 @@ func TestStatusAndWaitFailWhileBalancerIsUnavailable(t *testing.T) {
 		var out bytes.Buffer
 		err := launcher.Status(t.Context(), c.cfg, &out)
 		if !errors.Is(err, launcher.ErrNoWrites) {
-			t.Errorf("Status = %v, want ErrNoWrites", err)
+			t.Errorf("Status with an unavailable balancer = %v, want ErrNoWrites", err)
 		}
 		wantContains(t, "output of Status", out.String(), reason)
 		if launcher.Wait(t.Context(), c.cfg, io.Discard, 200*time.Millisecond) == nil {

@@ -62,9 +62,9 @@ func TestFindProgram(t *testing.T) {
 		{"given by a flag", "dengine-lb", other, other},
 	} {
 		if got, err := findProgram(tc.program, exe, "--lb-bin", tc.flagValue); err != nil {
-			t.Errorf("finding a program %s: %v", tc.name, err)
+			t.Errorf("findProgram (%s): %v", tc.name, err)
 		} else if got != tc.want {
-			t.Errorf("path of a program %s = %q, want %q", tc.name, got, tc.want)
+			t.Errorf("findProgram (%s) = %q, want %q", tc.name, got, tc.want)
 		}
 	}
 
@@ -95,7 +95,7 @@ func TestQuoteShell(t *testing.T) {
 	}
 }
 
-func TestFaultsReportMissingLoopbackAlias(t *testing.T) {
+func TestErrorSaysHowToAddMissingLoopbackAlias(t *testing.T) {
 	t.Parallel()
 	p := plan.Plan{
 		Options: plan.Options{Faults: true},
@@ -104,9 +104,9 @@ func TestFaultsReportMissingLoopbackAlias(t *testing.T) {
 
 	err := DefaultConfig().checkPorts(p, nil)
 	if err == nil {
-		t.Fatal("checkPorts succeeded, want an error")
+		t.Fatal("checkPorts succeeded for an address that this host does not have, want an error")
 	}
 	if want := "ifconfig lo0 alias 192.0.2.1"; !strings.Contains(err.Error(), want) {
-		t.Errorf("error = %q, want it to contain %q", err, want)
+		t.Errorf("error for a missing loopback alias = %q, want it to contain %q", err, want)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestSecondRunCannotShareSocketOrDataDir(t *testing.T) {
+func TestTwoLaunchersCannotShareSocketOrDataDir(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
 
@@ -27,12 +27,12 @@ func TestSecondRunCannotShareSocketOrDataDir(t *testing.T) {
 	wantError(t, "Run with the same data directory", err, "in use by another process")
 
 	if c.stopped() {
-		t.Error("the first cluster stopped, want it to keep running")
+		t.Error("the first cluster stopped when a second launcher started, want it to keep running")
 	}
 	c.leader()
 }
 
-func TestDataDirPersistsSizeAndPortOffset(t *testing.T) {
+func TestClusterKeepsItsSizeAndPortsAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data")
@@ -65,7 +65,7 @@ func TestDataDirPersistsSizeAndPortOffset(t *testing.T) {
 		return ready || restarted.stopped()
 	})
 	if restarted.stopped() {
-		t.Fatalf("second Run returned %v, want a ready cluster", restarted.err)
+		t.Fatalf("restarting the launcher returned %v, want a ready cluster", restarted.err)
 	}
 
 	s := restarted.status()
@@ -81,7 +81,7 @@ func TestDataDirPersistsSizeAndPortOffset(t *testing.T) {
 }
 
 // A killed launcher leaves its temporary directory and socket behind. The next run cleans them up.
-func TestRunRemovesStaleTempDirAndSocket(t *testing.T) {
+func TestLauncherRemovesStaleTempDirAndSocket(t *testing.T) {
 	t.Parallel()
 	staleDir, unrelatedDir, userDir := "", "", ""
 	c := startCluster(t, func(cfg *launcher.Config) {
@@ -153,7 +153,7 @@ func TestUnsafeSocketPathIsRejected(t *testing.T) {
 	wantError(t, "Run with a world-writable socket directory", launch(t, cfg).wait(), "not writable by other users")
 }
 
-func TestFailedStartDoesNotSavePortOffset(t *testing.T) {
+func TestPortSettingsAreNotSavedIfStartupFails(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
 	cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data")

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestLogs(t *testing.T) {
+func TestLogsCommandPrintsAndFollowsProcessOutput(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, nil)
 	var b bytes.Buffer
@@ -58,7 +58,7 @@ func TestLogs(t *testing.T) {
 	followed := &harness.Buffer{}
 	done := make(chan error, 1)
 	go func() { done <- launcher.Logs(ctx, textCfg, followed, "n2", 1, true) }()
-	harness.Until(t, "the backlog is printed", func() bool { return strings.Count(followed.String(), "\n") > 0 })
+	harness.Until(t, "the existing log lines are printed", func() bool { return strings.Count(followed.String(), "\n") > 0 })
 	c.do("restart", "n2")
 	harness.Until(t, "the new process's output appears", func() bool { return strings.Contains(followed.String(), "node is up") })
 	cancel()

@@ -26,7 +26,7 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 
 	s := c.status()
 	if len(s.Nodes) != 3 {
-		t.Fatalf("got %d nodes, want 3", len(s.Nodes))
+		t.Fatalf("the cluster has %d nodes after the rejected membership changes, want 3", len(s.Nodes))
 	}
 	wantState(t, s.Nodes[1].Status, process.StateRunning)
 }

@@ -20,7 +20,7 @@ import (
 
 // --node-cmd can run an ordinary web application. Signals must reach it even through a wrapper, as
 // when npm starts node.
-func TestNodeCommandRunsWebApplication(t *testing.T) {
+func TestLauncherCanRunOrdinaryWebApplication(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 2
@@ -32,10 +32,10 @@ func TestNodeCommandRunsWebApplication(t *testing.T) {
 		t.Fatalf("Status: %v", err)
 	}
 	if len(s.Nodes) != 2 {
-		t.Fatalf("got %d nodes, want 2", len(s.Nodes))
+		t.Fatalf("status lists %d nodes, want 2", len(s.Nodes))
 	}
 	if s.Leader != "n2" {
-		t.Fatalf("leader = %q, want n2", s.Leader)
+		t.Fatalf("status reports leader %q, want n2", s.Leader)
 	}
 	if !s.AcceptsWrites() {
 		t.Fatalf("the cluster is not accepting writes; status: %+v", s)
@@ -64,7 +64,7 @@ func TestNodeCommandRunsWebApplication(t *testing.T) {
 	c.do("kill", "n1")
 	for range 4 {
 		if pid := servedBy(lbAddr); pid != n2PID {
-			t.Errorf("request after killing n1 was served by pid %d, want %d (n2)", pid, n2PID)
+			t.Errorf("after n1 was killed, a request was served by pid %d, want %d (n2)", pid, n2PID)
 		}
 	}
 
@@ -77,7 +77,7 @@ func TestNodeCommandRunsWebApplication(t *testing.T) {
 	wantError(t, "Load without a path", launcher.Load(t.Context(), c.cfg, l, &out), "specify a path to request, such as /")
 	l.Path, l.For = "/", time.Second
 	if err := launcher.Load(t.Context(), c.cfg, l, &out); err != nil {
-		t.Errorf("Load with a path: %v", err)
+		t.Errorf("generating load on /: %v", err)
 	}
 	wantContains(t, "output of Load", out.String(), "GET: status 404")
 
@@ -95,7 +95,7 @@ func TestNodeCommandRunsWebApplication(t *testing.T) {
 }
 
 // --primary-path lets both the launcher and the balancer find the leader of a third-party service.
-func TestPrimaryPathRoutesWritesToLeader(t *testing.T) {
+func TestWritesReachLeaderOfThirdPartyService(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.Nodes = 2
@@ -105,7 +105,7 @@ func TestPrimaryPathRoutesWritesToLeader(t *testing.T) {
 
 	s := c.waitForLeader()
 	if s.Leader != "n2" {
-		t.Errorf("leader = %q, want n2", s.Leader)
+		t.Errorf("status reports leader %q, want n2", s.Leader)
 	}
 
 	client := noretry.Client{Addr: s.Balancer.HTTP, Timeout: testTimeout}
@@ -123,7 +123,7 @@ func TestPrimaryPathRoutesWritesToLeader(t *testing.T) {
 
 // If the program does not serve /primary, startup fails immediately instead of waiting for the
 // --wait timeout.
-func TestMissingPrimaryPathFailsFast(t *testing.T) {
+func TestStartupFailsFastIfAppHasNoLeaderEndpoint(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
 	cfg.Nodes = 2
@@ -137,7 +137,7 @@ func TestMissingPrimaryPathFailsFast(t *testing.T) {
 	wantCleanedUp(t, cfg, nil)
 }
 
-func TestPrimaryPathIsRejectedForNodes(t *testing.T) {
+func TestCustomLeaderEndpointIsRejectedForDengineNodes(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
 	cfg.Nodes = 1
@@ -150,7 +150,7 @@ func TestPrimaryPathIsRejectedForNodes(t *testing.T) {
 	}
 }
 
-func TestNodeCommandSupportsFailoverAndMembershipChanges(t *testing.T) {
+func TestCustomNodesSupportFailoverAndMembershipChanges(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) {
 		cfg.NodeCommand = harness.NodeCommand(t)
@@ -175,7 +175,7 @@ func TestNodeCommandSupportsFailoverAndMembershipChanges(t *testing.T) {
 
 // An application that calls node.Main behaves like dengine-node without any placeholders in its
 // command.
-func TestEmbeddedNodeNeedsNoPlaceholders(t *testing.T) {
+func TestLauncherConfiguresEmbeddedNodeAutomatically(t *testing.T) {
 	t.Parallel()
 	command := serviceEnv + "=1 " + os.Args[0] + " -v --greeting hello"
 	c := startCluster(t, func(cfg *launcher.Config) {

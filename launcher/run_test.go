@@ -65,7 +65,7 @@ func wantCleanedUp(t *testing.T, cfg launcher.Config, pids []int) {
 	}
 }
 
-func TestRunServesWritesAndCleansUp(t *testing.T) {
+func TestLauncherStartsWorkingClusterAndCleansUp(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3, 5} {
 		t.Run(fmt.Sprintf("nodes=%d", nodes), func(t *testing.T) {
@@ -74,13 +74,13 @@ func TestRunServesWritesAndCleansUp(t *testing.T) {
 
 			s := c.waitForLeader()
 			if len(s.Nodes) != nodes {
-				t.Errorf("got %d nodes, want %d", len(s.Nodes), nodes)
+				t.Errorf("status lists %d nodes, want %d", len(s.Nodes), nodes)
 			}
 			if !s.Ready {
-				t.Error("status.Ready = false, want true")
+				t.Error("status reports that the cluster is not ready after startup")
 			}
 			if !s.Temporary {
-				t.Error("status.Temporary = false, want true")
+				t.Error("status reports a permanent data directory, want a temporary one by default")
 			}
 
 			switch e, _ := c.events.first(0, report.EventReady); {
@@ -153,7 +153,7 @@ func (w failingWriter) Write(p []byte) (int, error) {
 }
 
 // A broken output pipe stops the cluster, but a full disk does not.
-func TestBrokenPipeStopsCluster(t *testing.T) {
+func TestLauncherStopsClusterIfOutputPipeBreaks(t *testing.T) {
 	t.Parallel()
 	var cfg launcher.Config
 	var err error
@@ -173,7 +173,7 @@ func TestBrokenPipeStopsCluster(t *testing.T) {
 			}
 			<-out.full
 			if _, err := client.Send(t.Context(), "kill", []string{"n2"}, 0); err != nil {
-				t.Errorf("kill failed after the output returned ENOSPC: %v", err)
+				t.Errorf("the kill command failed after the launcher got ENOSPC writing its output: %v", err)
 			}
 			err = <-done
 		case err = <-done:
@@ -194,7 +194,7 @@ func TestBrokenPipeStopsCluster(t *testing.T) {
 	wantCleanedUp(t, cfg, nil)
 }
 
-func TestDownWaitsForShutdown(t *testing.T) {
+func TestDownCommandWaitsForShutdown(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, nil)
 	s := c.status()
@@ -212,7 +212,7 @@ func TestDownWaitsForShutdown(t *testing.T) {
 	}
 }
 
-func TestRunFailsIfNodeExitsDuringStartup(t *testing.T) {
+func TestLauncherFailsIfNodeExitsDuringStartup(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
 	cfg.NodeArgs = []string{"--bogus"}
@@ -304,7 +304,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 
 	var conflict *process.PortConflictError
 	if !errors.As(err, &conflict) {
-		t.Fatalf("Run = %v, want a PortConflictError", err)
+		t.Fatalf("Run with busy ports = %v, want a PortConflictError", err)
 	}
 	if len(conflict.Ports) != len(held) {
 		t.Fatalf("got %d port conflicts, want %d: %v", len(conflict.Ports), len(held), err)

@@ -48,7 +48,7 @@ func runApp(t *testing.T, env []string, args ...string) (output string, err erro
 	return string(out), err
 }
 
-func TestAppFlagsBecomeSettings(t *testing.T) {
+func TestAppFlagsCanBeSetInFileOrEnvironment(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "node.toml")
 	settings := fmt.Sprintf("id = 'n1'\ndata_dir = %q\nraft_listen = %[2]q\ninitial_cluster = 'id=n1,raft=%[2]s'\n",
@@ -89,7 +89,7 @@ func TestAppFlagsBecomeSettings(t *testing.T) {
 	}
 }
 
-func TestHelpFlagWorksAfterOperand(t *testing.T) {
+func TestHelpFlagWorksAfterPositionalArgument(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{"kv put --help": "--ttl", "lock job -h": "--wait", "remove n1 --help": "--at"} {
 		out, err := runApp(t, nil, strings.Fields(args)...)
@@ -104,7 +104,7 @@ func TestHelpFlagWorksAfterOperand(t *testing.T) {
 
 // The owner of a data directory can run kv and doctor, even if the nodes only have Raft ports and
 // require tokens from clients.
-func TestCommandsWorkThroughDataDirectorySockets(t *testing.T) {
+func TestCLIReachesNodeThroughUnixSockets(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	tokens := filepath.Join(root, "tokens")
@@ -129,10 +129,10 @@ func TestCommandsWorkThroughDataDirectorySockets(t *testing.T) {
 	for i, n := range nodes { // covers at least two followers
 		get(t, n, "a")
 		if out, err := runApp(t, nil, "kv", "--at", filepath.Join(root, n.Name()), "put", n.Name(), "v"); err != nil {
-			t.Errorf("kv put at %s: %v: %s", n.Name(), err, out)
+			t.Errorf("`kv put` on node %s failed: %v: %s", n.Name(), err, out)
 		}
 		if got := get(t, nodes[(i+1)%3], n.Name()); got != "v" {
-			t.Errorf("after kv put at %s, value on another node = %q, want v", n.Name(), got)
+			t.Errorf("after `kv put` on node %s, the value on another node = %q, want v", n.Name(), got)
 		}
 	}
 
@@ -162,14 +162,14 @@ func TestCommandsWorkThroughDataDirectorySockets(t *testing.T) {
 	}
 	out, err := runApp(t, nil, "kv", "list", "--at", dir)
 	if err == nil {
-		t.Error("kv list succeeded after Close, want an error")
+		t.Error("`kv list` succeeded on a closed node, want an error")
 	}
 	if want := "no node is running"; !strings.Contains(out, want) {
-		t.Errorf("kv list after Close printed %q, want it to contain %q", out, want)
+		t.Errorf("`kv list` on a closed node printed %q, want it to contain %q", out, want)
 	}
 }
 
-func TestProfilesRequireAdminPermission(t *testing.T) {
+func TestProfilingRequiresAdminPermission(t *testing.T) {
 	t.Parallel()
 	var lines string
 	secrets := make(map[string]string)
@@ -233,7 +233,7 @@ func TestProfilesRequireAdminPermission(t *testing.T) {
 	}
 }
 
-func TestOpenWithClusterUsesStandardPorts(t *testing.T) {
+func TestNodeUsesDefaultPortsIfOnlyHostIsGiven(t *testing.T) {
 	t.Parallel()
 	host := fmt.Sprintf("127.52.%d.%d", os.Getpid()>>8&0xff, 1+os.Getpid()%250) // unique to this test process
 	harness.RequireAddress(t, host)
@@ -249,6 +249,6 @@ func TestOpenWithClusterUsesStandardPorts(t *testing.T) {
 	wantBodyContains(t, "metrics on the standard health port", metrics, `program_version="`+buildinfo.AppVersion()+`"`)
 
 	if _, err := node.Open(node.Config{Cluster: "n1:9081"}, nil); err == nil || !strings.HasPrefix(err.Error(), "cluster: ") {
-		t.Errorf("Open with a port in Cluster = %v, want an error about the cluster setting", err)
+		t.Errorf("Open with a port number in Config.Cluster returned %v, want an error about the cluster setting", err)
 	}
 }

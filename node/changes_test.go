@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestWatchReadsOnlyChanges(t *testing.T) {
+func TestWatcherReceivesOnlyChangedKeys(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, func(*node.Node) {})
 	ctx, cancel := context.WithTimeout(t.Context(), harness.WaitTimeout)
@@ -61,6 +61,6 @@ func TestWatchReadsOnlyChanges(t *testing.T) {
 		return err
 	})
 	if !errors.Is(err, node.ErrTooOld) {
-		t.Errorf("Changes with another prefix's position = %v, want ErrTooOld", err)
+		t.Errorf("tx.Changes with a cursor from a different key prefix returned %v, want ErrTooOld", err)
 	}
 }

@@ -76,7 +76,7 @@ func TestBlindWritesDoNotStarveTransaction(t *testing.T) {
 	writers.Wait()
 	remaining, _ := strconv.Atoi(send(t, "GET", c.URL+"/kv/visits?raw").Body)
 	if got := int64(collected + remaining); got != added.Load() {
-		t.Errorf("collected %d visits, want %d", got, added.Load())
+		t.Errorf("counted %d increments in total, want the %d that were acknowledged", got, added.Load())
 	}
 }
 
@@ -95,7 +95,7 @@ func addVisit(c *nodetest.Cluster, writer int) error {
 		return err
 	}
 	if resp.Status != http.StatusOK {
-		return fmt.Errorf("add through the balancer: status = %d, want 200; body: %s", resp.Status, resp.Body)
+		return fmt.Errorf("incrementing through the balancer: status = %d, want 200; body: %s", resp.Status, resp.Body)
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 
 // A stored response is freed once the balancer reports that it was delivered, instead of being
 // retained for a minute.
-func TestDeliveredResponsesAreFreed(t *testing.T) {
+func TestNodeFreesStoredResponseAfterDelivery(t *testing.T) {
 	t.Parallel()
 	lbURL, healthURL := startWithBalancer(t, func(n *node.Node) {
 		n.HandleTx("POST /long", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) {
@@ -177,7 +177,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	}
 }
 
-func TestMultipartRetryIgnoresBoundary(t *testing.T) {
+func TestRetryIsRecognisedDespiteNewMultipartBoundary(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, setupCounter)
 	post := func(item string) harness.Response {
@@ -195,10 +195,10 @@ func TestMultipartRetryIgnoresBoundary(t *testing.T) {
 
 	post("book")
 	retry := post("book")
-	wantBody(t, "same form", retry, "1")
-	wantHeader(t, "same form", retry, "Idempotency-Replayed", "true")
+	wantBody(t, "retry with the same form", retry, "1")
+	wantHeader(t, "retry with the same form", retry, "Idempotency-Replayed", "true")
 
 	different := post("boot")
-	wantCode(t, "different form", different, "idempotency_key_reused")
-	wantHeader(t, "different form", different, "Dengine-Outcome", "unknown")
+	wantCode(t, "retry with a different form", different, "idempotency_key_reused")
+	wantHeader(t, "retry with a different form", different, "Dengine-Outcome", "unknown")
 }

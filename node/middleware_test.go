@@ -61,10 +61,10 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 			w.Header().Set("Set-Cookie", "a=middleware")
 			w.Header().Set("X-Call", fmt.Sprint(calls.Add(1), r.Pattern, r.PathValue("id")))
 			if err := http.NewResponseController(w).Flush(); !errors.Is(err, http.ErrNotSupported) {
-				t.Errorf("Flush = %v, want ErrNotSupported", err)
+				t.Errorf("Flush in middleware = %v, want ErrNotSupported", err)
 			}
 			if _, _, err := http.NewResponseController(w).Hijack(); !errors.Is(err, http.ErrNotSupported) {
-				t.Errorf("Hijack = %v, want ErrNotSupported", err)
+				t.Errorf("Hijack in middleware = %v, want ErrNotSupported", err)
 			}
 			r.Header.Add("X-Order", "outer")
 			next.ServeHTTP(w, r)
@@ -109,16 +109,16 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 		t.Errorf("outer middleware ran %d times, want 2", got)
 	}
 	if got := get(t, n, "requests"); got != "2" {
-		t.Errorf("commits by the inner middleware = %q, want 2", got)
+		t.Errorf("the inner middleware committed %q times for a request and its retry, want 2", got)
 	}
 	if got := get(t, n, "executions"); got != "1" {
-		t.Errorf("commits by the handler = %q, want 1", got)
+		t.Errorf("the handler committed %q times for a request and its retry, want 1", got)
 	}
 }
 
 // Whatever the middleware does, the reported outcome must match what was committed. Each case
 // registers a route and calls it through the balancer.
-func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
+func TestWriteOutcomeIsReportedCorrectlyDespiteMiddleware(t *testing.T) {
 	t.Parallel()
 	type middleware = func(w http.ResponseWriter, r *http.Request, next http.Handler)
 	release := make(chan struct{})
@@ -246,7 +246,7 @@ func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
 				t.Errorf("body = %q, want the node's error without the middleware's output", resp.Body)
 			}
 			if got := get(t, c.Nodes[0], "/"+name); got != want.count {
-				t.Errorf("counter = %q, want %q", got, want.count)
+				t.Errorf("stored counter after the request = %q, want %q", got, want.count)
 			}
 			if got := seenStatus.Load(); name == "rejected-by-node" && got != 409 {
 				t.Errorf("middleware saw status %d, want 409", got)
@@ -255,7 +255,7 @@ func TestOutcomeIsAccurateWithMiddleware(t *testing.T) {
 	}
 }
 
-func TestMiddlewareResponseIsNotStored(t *testing.T) {
+func TestMiddlewareResponseIsNotReplayedOnRetry(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("POST /a", countPath, middlewareFunc(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -273,7 +273,7 @@ func TestMiddlewareResponseIsNotStored(t *testing.T) {
 
 // Once middleware has returned, it can no longer start a transaction. If it returns without waiting
 // for a commit, the client is told that the outcome is unknown.
-func TestMiddlewareReturningEarlyCannotHideCommit(t *testing.T) {
+func TestMiddlewareCannotHideCommitByReturningEarly(t *testing.T) {
 	t.Parallel()
 	responded := make(chan struct{})
 	committed := make(chan struct{})
@@ -303,7 +303,7 @@ func TestMiddlewareReturningEarlyCannotHideCommit(t *testing.T) {
 	wantStatus(t, "POST /early", resp, 504)
 	wantHeader(t, "POST /early", resp, "Dengine-Outcome", "unknown")
 	if got := get(t, n, "/late"); got != "" {
-		t.Errorf("transaction started after the response wrote %q, want no write", got)
+		t.Errorf("the handler stored %q although the response had already been sent, want no write", got)
 	}
 }
 

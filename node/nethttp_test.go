@@ -179,7 +179,7 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 
 // Neither a handler nor its client should be able to tell a node from net/http, apart from the
 // differences listed in docs/guides/go-service.md.
-func TestRoutesBehaveLikeNetHTTP(t *testing.T) {
+func TestNodeRunsHandlersLikeStandardHTTPServer(t *testing.T) {
 	t.Parallel()
 	handlers := probeHandlers()
 	addrs, seen := startBothServers(t, handlers)
@@ -213,7 +213,7 @@ func TestRoutesBehaveLikeNetHTTP(t *testing.T) {
 }
 
 // Full duplex, deadlines, hijacking and CloseNotify work as they do in net/http.
-func TestRoutesSupportResponseController(t *testing.T) {
+func TestHandlersCanUseHTTPResponseController(t *testing.T) {
 	t.Parallel()
 	addrs, seen := startBothServers(t, map[string]probeHandler{
 		"/echo": func(w http.ResponseWriter, r *http.Request) any {
@@ -272,14 +272,14 @@ func TestRoutesSupportResponseController(t *testing.T) {
 				io.WriteString(conn, tt.script[i])
 				for lines.Text() != tt.script[i+1] {
 					if !lines.Scan() {
-						t.Fatalf("%s, %q: never received line %q: %v", addr, tt.script[0], tt.script[i+1], lines.Err())
+						t.Fatalf("server %s, request %q: never received line %q: %v", addr, tt.script[0], tt.script[i+1], lines.Err())
 					}
 				}
 			}
 
 			conn.Close()
 			if got := <-seen; got != tt.want {
-				t.Errorf("%s, %q: the handler saw %s, want %s", addr, tt.script[0], got, tt.want)
+				t.Errorf("server %s, request %q: the handler saw %s, want %s", addr, tt.script[0], got, tt.want)
 			}
 		}
 
@@ -292,7 +292,7 @@ func TestRoutesSupportResponseController(t *testing.T) {
 
 // A transactional route also honours the handler's Content-Length. Nothing is committed if the body
 // does not match it.
-func TestHandleTxEnforcesContentLength(t *testing.T) {
+func TestTransactionFailsIfResponseHasWrongContentLength(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("/{text}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
@@ -316,7 +316,7 @@ func TestHandleTxEnforcesContentLength(t *testing.T) {
 }
 
 // The request body limit for ordinary routes must match docs/guides/go-service.md.
-func TestHandleLimitsRequestBody(t *testing.T) {
+func TestNodeLimitsRequestBodySize(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -125,7 +125,7 @@ func startNode(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Nod
 
 // Each request is executed exactly once, and stored responses are preserved, while leaders restart
 // and crash.
-func TestRoutesExecuteOnceAcrossFailovers(t *testing.T) {
+func TestRequestsExecuteOnceAcrossFailovers(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, setupCounter)
 	stored := send(t, "POST", c.URL+"/count", "Idempotency-Key: k")
@@ -141,7 +141,7 @@ func TestRoutesExecuteOnceAcrossFailovers(t *testing.T) {
 				resp := send(t, "POST", c.URL+"/count")
 				wantStatus(t, "POST", resp, 200)
 				if _, duplicate := responses.LoadOrStore(resp.Body, true); duplicate {
-					t.Errorf("received %q twice, want a new count in every response", resp.Body)
+					t.Errorf("two increments both returned counter value %q, want distinct values", resp.Body)
 				}
 				total.Add(1)
 				answered[client].Store(true)
@@ -179,13 +179,13 @@ func TestFailedHandlerCommitsNothing(t *testing.T) {
 		resp := send(t, "POST", c.URL+"/count?"+query)
 		wantStatus(t, "POST /count?"+query, resp, status)
 		if resp.Header.Get("Dengine-Outcome") == "forged" {
-			t.Errorf("POST /count?%s: the handler was able to forge Dengine-Outcome", query)
+			t.Errorf("POST /count?%s: the handler was able to forge the Dengine-Outcome header", query)
 		}
 	}
 
 	resp := send(t, "GET", c.URL+"/count?write")
-	wantStatus(t, "GET that writes", resp, 500)
-	wantBodyContains(t, "GET that writes", resp, "cannot write")
+	wantStatus(t, "GET whose handler tries to write", resp, 500)
+	wantBodyContains(t, "GET whose handler tries to write", resp, "cannot write")
 
 	wantBody(t, "first successful POST", send(t, "POST", c.URL+"/count"), "1")
 }
@@ -207,7 +207,7 @@ func TestStoredResponsesAreNotSharedBetweenUsers(t *testing.T) {
 }
 
 // By default, an application's data is not exposed through /kv, whether or not it has routes.
-func TestKVIsDisabledByDefault(t *testing.T) {
+func TestKeyValueAPIIsDisabledByDefault(t *testing.T) {
 	t.Parallel()
 	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": setupCounter} {
 		_, url := startNode(t, node.Config{}, setup)
@@ -256,7 +256,7 @@ func TestRoutePermissionsAreEnforced(t *testing.T) {
 
 // An ordinary route runs once, without a sequence number. It can stream its response and hijack the
 // connection.
-func TestOrdinaryRoutesRunOnceAndCanStream(t *testing.T) {
+func TestNonTransactionalHandlersRunOnceAndCanStream(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
 	clientGone := make(chan struct{})
@@ -311,7 +311,7 @@ func TestOrdinaryRoutesRunOnceAndCanStream(t *testing.T) {
 	<-clientGone
 }
 
-func TestTxSeesItsWrites(t *testing.T) {
+func TestTransactionSeesItsOwnWrites(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	list := func(tx *node.Tx) (all string) {
@@ -336,13 +336,13 @@ func TestTxSeesItsWrites(t *testing.T) {
 			return result
 		})
 		if err != result {
-			t.Errorf("Update = %v, want %v", err, result)
+			t.Errorf("Update = %v, want its callback's result, %v", err, result)
 		}
 	}
 
 	const want = "n=5 new/old/a=1 "
 	if inside != want {
-		t.Errorf("keys inside Update = %q, want %q", inside, want)
+		t.Errorf("keys visible inside the transaction = %q, want %q", inside, want)
 	}
 	err := n.ViewLocal(func(tx *node.Tx) error {
 		if got := list(tx); got != want {
@@ -352,7 +352,7 @@ func TestTxSeesItsWrites(t *testing.T) {
 		return nil
 	})
 	if !errors.Is(err, node.ErrNotApplied) {
-		t.Errorf("ViewLocal with a write = %v, want ErrNotApplied", err)
+		t.Errorf("writing in a read-only transaction returned %v, want ErrNotApplied", err)
 	}
 }
 
@@ -429,7 +429,7 @@ func TestLongPollsSurviveLeaderRestarts(t *testing.T) {
 	wg.Wait()
 }
 
-func TestStoredResponsesAreNotSharedBetweenHosts(t *testing.T) {
+func TestStoredResponsesAreNotSharedBetweenHostnames(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		for _, host := range []string{"127.0.0.1", "localhost"} {
@@ -444,7 +444,7 @@ func TestStoredResponsesAreNotSharedBetweenHosts(t *testing.T) {
 }
 
 // A failed node closes its ports automatically so that another node can take over.
-func TestFailedNodeClosesItself(t *testing.T) {
+func TestNodeShutsDownIfDataDirDisappears(t *testing.T) {
 	t.Parallel()
 	ports := harness.FreePorts(t, 1)
 	dir := filepath.Join(t.TempDir(), "n1")

@@ -12,7 +12,7 @@ import (
 
 // A balancer discovers the cluster from a follower's API port, even if a catch-all route serves a
 // forged report. The follower's 503s are not counted as errors.
-func TestCatchAllRouteDoesNotBreakDiscovery(t *testing.T) {
+func TestBalancerDiscoversNodesDespiteCatchAllRoute(t *testing.T) {
 	t.Parallel()
 	members := make([]node.Member, 3)
 	for i := range members {
@@ -33,7 +33,7 @@ func TestCatchAllRouteDoesNotBreakDiscovery(t *testing.T) {
 	}
 
 	var follower node.Member
-	harness.Until(t, "a follower's report on its API port", func() bool {
+	harness.Until(t, "a follower to serve its health report on its API port", func() bool {
 		for _, follower = range members {
 			resp := send(t, "GET", "http://"+follower.HTTP+"/primary")
 			if resp.Status == http.StatusServiceUnavailable && strings.Contains(resp.Body, `"replica": true`) {

@@ -43,7 +43,7 @@ func get(t *testing.T, n *node.Node, key string) (value string) {
 }
 
 // A leader task is restarted after a panic. Once it returns nil, it runs again on the next leader.
-func TestLeaderTaskSurvivesPanics(t *testing.T) {
+func TestBackgroundTaskOnLeaderRestartsAfterPanic(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int64
 	finished := make(chan struct{}, 100)
@@ -64,7 +64,7 @@ func TestLeaderTaskSurvivesPanics(t *testing.T) {
 
 // Close cancels every task's context, but keeps serving writes and routes until the tasks have
 // returned.
-func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
+func TestBackgroundTasksFinishBeforeNodeStops(t *testing.T) {
 	t.Parallel()
 	n, url := startNode(t, node.Config{}, setupCounter)
 
@@ -75,10 +75,10 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 		<-ctx.Done()
 		n.Go(func(ctx context.Context) error {
 			if err := n.Update(n.Context(), put("late", "write")); err != nil {
-				t.Errorf("Update in a task started during shutdown: %v", err)
+				t.Errorf("a new task could not write during shutdown: %v", err)
 			}
 			if ctx.Err() == nil {
-				t.Error("task started during shutdown has a live context, want it cancelled")
+				t.Error("a new task's context is not cancelled although the node is shutting down")
 			}
 			finished.Add(1)
 			return nil
@@ -135,7 +135,7 @@ func TestCloseWaitsForTaskStartedByLastRequest(t *testing.T) {
 }
 
 // After a crash, the old leader's task can no longer write, and the task starts on the new leader.
-func TestLeaderTaskCannotWriteAfterCrash(t *testing.T) {
+func TestBackgroundTaskCannotWriteOnCrashedLeader(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{}, 100)
 	lastWrites := make(chan error, 100)
@@ -158,7 +158,7 @@ func TestLeaderTaskCannotWriteAfterCrash(t *testing.T) {
 
 // If a port is in use, Open fails promptly, even though a task is blocked waiting for the node to
 // start.
-func TestFailedOpenStopsTasks(t *testing.T) {
+func TestBackgroundTasksStopIfNodeFailsToStart(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -184,16 +184,16 @@ func TestFailedOpenStopsTasks(t *testing.T) {
 		t.Error("Open succeeded on a port that is in use, want an error")
 	}
 	if elapsed := time.Since(start); elapsed >= tasks.StopTimeout {
-		t.Errorf("Open took %v, want less than %v", elapsed, tasks.StopTimeout)
+		t.Errorf("Open took %v to fail on a busy port, want less than %v", elapsed, tasks.StopTimeout)
 	}
 	if err := <-result; !errors.Is(err, node.ErrNotApplied) {
-		t.Errorf("the task's Update = %v, want ErrNotApplied", err)
+		t.Errorf("after Open failed, the background task's Update returned %v, want ErrNotApplied", err)
 	}
 }
 
 // Every supervisor must give a node enough time to stop its tasks and complete all six steps of
 // draining.
-func TestGracePeriodsCoverShutdown(t *testing.T) {
+func TestSupervisorsGiveNodeEnoughTimeToShutDown(t *testing.T) {
 	t.Parallel()
 	const want = tasks.StopTimeout + 6*5*time.Second + tasks.FinishTimeout
 	if got := launcher.DefaultConfig().Grace; got < want {

@@ -67,7 +67,7 @@ func (e *eventLog) take() string {
 	return all
 }
 
-func TestOnCommitRunsOnlyAfterUpdateCommits(t *testing.T) {
+func TestCommitHookRunsOnlyAfterTransactionCommits(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	var e eventLog
@@ -90,10 +90,10 @@ func TestOnCommitRunsOnlyAfterUpdateCommits(t *testing.T) {
 		t.Errorf("Update: %v", err)
 	}
 	if got, want := e.take(), "run2 written"; got != want {
-		t.Errorf("OnCommit events = %q, want %q", got, want)
+		t.Errorf("OnCommit callbacks recorded %q, want %q", got, want)
 	}
 	if got := metricSum(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
-		t.Errorf("failure count = %v, want 1 for the panic", got)
+		t.Errorf("failure metric = %v after an OnCommit callback panicked, want 1", got)
 	}
 
 	// Both updates fail: the first returns an error, and the second adds to a non-numeric value.
@@ -105,15 +105,15 @@ func TestOnCommitRunsOnlyAfterUpdateCommits(t *testing.T) {
 			return result
 		})
 		if err == nil {
-			t.Errorf("Update with a function returning %v succeeded, want an error", result)
+			t.Errorf("Update succeeded in incrementing a non-numeric value (its callback returned %v), want an error", result)
 		}
 		if got := e.take(); got != "" {
-			t.Errorf("OnCommit events after a failed Update = %q, want none", got)
+			t.Errorf("OnCommit callbacks recorded %q after a failed Update, want no calls", got)
 		}
 	}
 }
 
-func TestOnCommitRunsOncePerCommittedRequest(t *testing.T) {
+func TestCommitHookRunsOncePerCommittedRequest(t *testing.T) {
 	t.Parallel()
 	var e eventLog
 	_, url := startNode(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
@@ -139,7 +139,7 @@ func TestOnCommitRunsOncePerCommittedRequest(t *testing.T) {
 		what := fmt.Sprintf("%s /%d", tt.method, tt.status)
 		wantStatus(t, what, resp, tt.wantStatusCode)
 		if got := e.take(); got != tt.wantEvents {
-			t.Errorf("%s: OnCommit events = %q, want %q", what, got, tt.wantEvents)
+			t.Errorf("%s: OnCommit callbacks recorded %q, want %q", what, got, tt.wantEvents)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestOnCommitRunsOncePerCommittedRequest(t *testing.T) {
 // If the context is cancelled mid-commit, the write is applied but the OnCommit callback never
 // runs, not even on a retry. The test varies the timing of the cancellation until it hits that
 // window.
-func TestOnCommitIsSkippedIfOutcomeUnknown(t *testing.T) {
+func TestCommitHookIsSkippedIfOutcomeIsUnknown(t *testing.T) {
 	t.Parallel()
 	var e eventLog
 	var attempts atomic.Int64
@@ -191,14 +191,14 @@ func TestOnCommitIsSkippedIfOutcomeUnknown(t *testing.T) {
 			t.Error("retry did not receive the stored response")
 		}
 		if got := e.take(); got != "" {
-			t.Errorf("%s: OnCommit events = %q, want none", name, got)
+			t.Errorf("%s: OnCommit callbacks recorded %q, want no calls when the outcome is unknown", name, got)
 		}
 	}
 }
 
 // ScanBackward sees the transaction's own writes, and only conflicts with writes to the range that
 // it actually visited.
-func TestScanBackwardConflictsOnlyOnVisitedRange(t *testing.T) {
+func TestReverseScanConflictsOnlyWithWritesInScannedRange(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	for _, key := range []string{"a", "k/1", "k/3", "k/5", "k/7", "l"} {
@@ -251,7 +251,7 @@ func TestScanBackwardConflictsOnlyOnVisitedRange(t *testing.T) {
 	}
 }
 
-func TestNotBeforeRerunsAtTimeOrOnChange(t *testing.T) {
+func TestPostponedTransactionRerunsWhenDueOrKeyChanges(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	errDone := errors.New("done")
@@ -276,7 +276,7 @@ func TestNotBeforeRerunsAtTimeOrOnChange(t *testing.T) {
 			return errDone
 		})
 		if err != errDone {
-			t.Errorf("%s = %v, want %v", name, err, errDone)
+			t.Errorf("%s returned %v, want its callback's error, %v", name, err, errDone)
 		}
 		if early := time.Until(wakeAt); early > 0 {
 			t.Errorf("%s reran its function %v too early", name, early)
@@ -293,7 +293,7 @@ func TestNotBeforeRerunsAtTimeOrOnChange(t *testing.T) {
 	}
 }
 
-func TestErrInvalidMarksOnlyPermanentFailures(t *testing.T) {
+func TestOnlyPermanentFailuresReturnErrInvalid(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
 	view := func(_ context.Context, f func(*node.Tx) error) error { return n.ViewLocal(f) }
@@ -332,7 +332,7 @@ func TestErrInvalidMarksOnlyPermanentFailures(t *testing.T) {
 		t.Errorf("Update over quota = %v, want ErrQuotaExceeded and ErrNotApplied", err)
 	}
 	if errors.Is(err, node.ErrInvalid) {
-		t.Errorf("Update over quota = %v, should not be ErrInvalid", err)
+		t.Errorf("Update over quota = %v, want an error that does not match ErrInvalid", err)
 	}
 
 	n.Close()
@@ -341,7 +341,7 @@ func TestErrInvalidMarksOnlyPermanentFailures(t *testing.T) {
 		t.Errorf("Update after Close = %v, want ErrNotApplied", err)
 	}
 	if errors.Is(err, node.ErrInvalid) {
-		t.Errorf("Update after Close = %v, should not be ErrInvalid", err)
+		t.Errorf("Update after Close = %v, want an error that does not match ErrInvalid", err)
 	}
 
 	err = n.Watch(t.Context(), func(*node.Tx) error { return nil })
@@ -349,13 +349,13 @@ func TestErrInvalidMarksOnlyPermanentFailures(t *testing.T) {
 		t.Fatalf("Watch after Close = %v, want ErrNotApplied", err)
 	}
 	if strings.Contains(err.Error(), "write") {
-		t.Errorf("Watch after Close = %q, should not mention a write", err)
+		t.Errorf("Watch after Close = %q, want an error that does not mention a write", err)
 	}
 }
 
 // A route that always conflicts shows up in the metrics and the log, but the response does not
 // reveal the key.
-func TestContendedRouteIsLoggedAndCounted(t *testing.T) {
+func TestRepeatedTransactionConflictsAreLoggedAndCounted(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.WarnLevel)
 	const route = "POST /a/{id}"
@@ -392,28 +392,28 @@ func TestContendedRouteIsLoggedAndCounted(t *testing.T) {
 	fields := entries[0].ContextMap()
 	runs := fields["runs"].(int64)
 	if got := fields["route"]; got != route {
-		t.Errorf("logged route = %v, want %s", got, route)
+		t.Errorf("the log reports a slow transaction on route %v, want %s", got, route)
 	}
 	if got := fields["conflict"]; got != "sessions/" {
-		t.Errorf("logged conflict = %v, want sessions/", got)
+		t.Errorf("the log reports a conflict on key prefix %v, want sessions/", got)
 	}
 	if runs < 2 {
-		t.Errorf("logged runs = %d, want at least 2", runs)
+		t.Errorf("the log reports %d transaction attempts, want at least 2", runs)
 	}
 	if got := fields["took"].(time.Duration); got < 10*time.Second {
-		t.Errorf("logged duration = %v, want at least 10s", got)
+		t.Errorf("the log reports that the transaction took %v, want at least 10s", got)
 	}
 
 	// Read the metrics through a separate registry, like an application that uses Open.
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(n.Metrics())
 	if got := metricSum(t, registry, "dengine_node_route_conflicts_total", route); got != float64(runs) {
-		t.Errorf("conflict count = %v, want %d", got, runs)
+		t.Errorf("transaction conflict metric = %v, want %d (one per attempt)", got, runs)
 	}
 	if got := metricSum(t, registry, "dengine_node_route_duration_seconds", "5xx", route); got != 1 {
 		t.Errorf("5xx response count = %v, want 1", got)
 	}
 	if got := metricSum(t, registry, "dengine_node_leader"); got != 1 {
-		t.Errorf("leader gauge = %v, want 1", got)
+		t.Errorf("dengine_node_leader metric on the leader = %v, want 1", got)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/node/nodetest"
 )
 
-func TestLinksSurviveLeaderRestart(t *testing.T) {
+func TestShortenedURLsSurviveLeaderRestart(t *testing.T) {
 	c := nodetest.Start(t, routes)
 	expect := func(method, path, form string, status int, text string) {
 		t.Helper()

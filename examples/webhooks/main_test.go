@@ -110,7 +110,7 @@ func TestJobsAreScopedToUser(t *testing.T) {
 
 // Conflicting requests each create exactly one job and increment the metric once. Paging returns
 // every job exactly once.
-func TestConcurrentJobsAreCreatedAndListedOnce(t *testing.T) {
+func TestConcurrentRequestsEachCreateOneJob(t *testing.T) {
 	t.Parallel()
 	s := start(t)
 
@@ -159,7 +159,7 @@ func TestConcurrentJobsAreCreatedAndListedOnce(t *testing.T) {
 }
 
 // A job is delivered once it is due, despite a corrupt job, a failed attempt and a leader restart.
-func TestJobIsDeliveredDespiteFailures(t *testing.T) {
+func TestWebhookIsDeliveredDespiteFailures(t *testing.T) {
 	t.Parallel()
 	at := time.Now().Add(200 * time.Millisecond).Truncate(time.Millisecond)
 	var calls atomic.Int64
@@ -195,12 +195,12 @@ func TestJobIsDeliveredDespiteFailures(t *testing.T) {
 		t.Fatalf("wait for delivery: %v", err)
 	}
 	if got := calls.Load(); got < 2 {
-		t.Errorf("job was marked as delivered after %d calls, want at least 2", got)
+		t.Errorf("job was marked as delivered after %d webhook calls, want at least 2", got)
 	}
 }
 
 // A call only succeeds if the receiver accepted a POST that included the body.
-func TestOnlyBodyPreservingRedirectsAreFollowed(t *testing.T) {
+func TestWebhookFollowsOnlyRedirectsThatKeepBody(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]bool{301: false, 302: false, 303: false, 307: true, 308: true} {
 		mux := http.NewServeMux()
@@ -209,14 +209,14 @@ func TestOnlyBodyPreservingRedirectsAreFollowed(t *testing.T) {
 		receiver := httptest.NewServer(mux)
 		j := job{URL: receiver.URL + "/old", Body: "hello"}
 		if got := j.call(t.Context()); got != want {
-			t.Errorf("call with a %d redirect = %v, want %v", status, got, want)
+			t.Errorf("webhook redirected with status %d: delivered = %v, want %v", status, got, want)
 		}
 		receiver.Close()
 	}
 }
 
 // If the leader crashes during a call, the next leader retries it with the same Idempotency-Key.
-func TestCallIsRetriedAfterCrash(t *testing.T) {
+func TestWebhookIsRetriedAfterLeaderCrashes(t *testing.T) {
 	t.Parallel()
 	keys := make(chan string, maxAttempts)
 	var calls atomic.Int64

@@ -27,7 +27,7 @@ func newCluster(t *testing.T) *Cluster {
 }
 
 // A command that is queued behind another one is dropped if its client disconnects.
-func TestActionIsSkippedAfterClientDisconnects(t *testing.T) {
+func TestCommandIsSkippedAfterClientDisconnects(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	ctx, disconnect := context.WithCancel(t.Context())
@@ -35,13 +35,13 @@ func TestActionIsSkippedAfterClientDisconnects(t *testing.T) {
 
 	_, err := c.RunAction(ctx, "a test", "start", "n1", 0)
 	if want := "the client disconnected"; err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("start: error = %v, want it to contain %q", err, want)
+		t.Errorf("start command from a disconnected client: error = %v, want it to contain %q", err, want)
 	}
 }
 
 // If start races with the node's removal, the error must not claim that the whole cluster is
 // shutting down.
-func TestStartReportsThatNodeWasRemoved(t *testing.T) {
+func TestStartCommandReportsThatNodeWasRemoved(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	_, children := c.snapshot()
@@ -49,6 +49,6 @@ func TestStartReportsThatNodeWasRemoved(t *testing.T) {
 
 	_, err := c.RunAction(t.Context(), "a test", "start", "n1", 0)
 	if want := "n1 was removed in the meantime"; err == nil || err.Error() != want {
-		t.Errorf("start: error = %v, want %q", err, want)
+		t.Errorf("starting a removed node: error = %v, want %q", err, want)
 	}
 }

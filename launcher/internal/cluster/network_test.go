@@ -10,7 +10,7 @@ import (
 
 // A partitioned node can only reach nodes on its own side, and a slow node adds its delay to every
 // round trip.
-func TestFaultsCutAndDelayExpectedLinks(t *testing.T) {
+func TestNetworkFaultsAffectOnlyExpectedLinks(t *testing.T) {
 	t.Parallel()
 	nodes := []string{"n1", "n2", "n3"}
 	for _, tt := range []struct {
@@ -36,7 +36,7 @@ func TestFaultsCutAndDelayExpectedLinks(t *testing.T) {
 			pairs = append(pairs, cut[i].From+"-"+cut[i].To)
 		}
 		if got := strings.Join(pairs, " "); got != tt.want {
-			t.Errorf("links cut by partitioning %v = %q, want %q", tt.partitioned, got, tt.want)
+			t.Errorf("partitioning nodes %v cut the links %q, want %q", tt.partitioned, got, tt.want)
 		}
 	}
 

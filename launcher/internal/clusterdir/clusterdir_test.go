@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/plan"
 )
 
-func TestMoveAsidePreservesOldData(t *testing.T) {
+func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "n2")
 	now := time.Date(2026, 1, 2, 3, 4, 5, 6e6, time.UTC)
@@ -32,12 +32,12 @@ func TestMoveAsidePreservesOldData(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(entries) > 0 {
-			t.Errorf("starting with %s: the new directory contains %v, want it empty", initial, entries)
+			t.Errorf("path initially held %s: the new directory contains %v, want it empty", initial, entries)
 		}
 
 		if initial != "data" {
 			if old != "" {
-				t.Errorf("starting with %s: MoveAside = %q, want an empty path", initial, old)
+				t.Errorf("path initially held %s: MoveAside = %q, want an empty path", initial, old)
 			}
 			continue
 		}
@@ -51,7 +51,7 @@ func TestMoveAsidePreservesOldData(t *testing.T) {
 }
 
 // Nodes returns the saved nodes, plus new ones if a larger cluster is requested.
-func TestNodesValidatesAndExtendsSavedList(t *testing.T) {
+func TestSavedNodeListIsValidatedAndExtended(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name, saved string
@@ -66,7 +66,7 @@ func TestNodesValidatesAndExtendsSavedList(t *testing.T) {
 		{"reuses the names of removed nodes", `{"names":["n2","n4"]}`, 5, "n1 n2 n3 n4 n5", "n1 n3 n5", ""},
 		{"rejects a file without names", `{"nodes":3,"port_offset":0}`, 0, "", "", "does not contain a valid list of nodes"},
 		{"refuses to shrink", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the remove command"},
-		{"rejects a different offset", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
+		{"rejects a different port offset", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
 		{"rejects duplicate names", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 		{"rejects path traversal", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 	} {
@@ -87,7 +87,7 @@ func TestNodesValidatesAndExtendsSavedList(t *testing.T) {
 				t.Errorf("Nodes error = %v, want it to contain %q", err, tc.wantErr)
 			}
 			if got := strings.Join(names, " "); got != tc.want {
-				t.Errorf("nodes = %q, want %q", got, tc.want)
+				t.Errorf("node names = %q, want %q", got, tc.want)
 			}
 			if got := strings.Join(added, " "); got != tc.added {
 				t.Errorf("added nodes = %q, want %q", got, tc.added)
@@ -126,7 +126,7 @@ func FuzzNodes(f *testing.F) {
 			t.Errorf("state file %q: got %d nodes, want %d", text, len(names), want)
 		}
 		if len(added) >= len(names) {
-			t.Errorf("state file %q: all of %q are new, want at least one existing node", text, names)
+			t.Errorf("state file %q: all nodes (%q) are reported as newly added, want at least one existing node", text, names)
 		}
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-func TestWhyNotReady(t *testing.T) {
+func TestMonitorExplainsWhyClusterIsNotReady(t *testing.T) {
 	t.Parallel()
 
 	// healthyNodes returns three ready nodes that agree on n2 as the leader.

@@ -103,11 +103,11 @@ func TestLeaderChangeDuringStartupIsNotReported(t *testing.T) {
 	s.tick(5000)
 
 	if len(s.messages) > 0 {
-		t.Errorf("got events %q, want none", s.messages)
+		t.Errorf("a leader change during startup produced events %q, want none", s.messages)
 	}
 }
 
-func TestTrackerEmitsExpectedEvents(t *testing.T) {
+func TestMonitorReportsFailuresAndLeaderChanges(t *testing.T) {
 	t.Parallel()
 	three := []string{"n1", "n2", "n3"}
 	for _, tc := range []struct {
@@ -313,7 +313,7 @@ func TestTrackerEmitsExpectedEvents(t *testing.T) {
 }
 
 // The log excerpt and restart hint are only shown when a process exits unexpectedly.
-func TestOnlyUnexpectedExitsIncludeLogs(t *testing.T) {
+func TestLogsAreShownOnlyIfProcessExitsUnexpectedly(t *testing.T) {
 	t.Parallel()
 	for cause, want := range map[process.Cause]int{process.Unexpected: 1, process.Killed: 0, process.Stopped: 0} {
 		for _, id := range []string{"n1", "n2"} { // the leader and a follower
@@ -336,7 +336,7 @@ func TestOnlyUnexpectedExitsIncludeLogs(t *testing.T) {
 	}
 }
 
-func TestLeaderEventDescribesFailover(t *testing.T) {
+func TestFailoverEventNamesOldAndNewLeader(t *testing.T) {
 	t.Parallel()
 	s := newReadyScenario("n1", "n2", "n3")
 
@@ -344,7 +344,7 @@ func TestLeaderEventDescribesFailover(t *testing.T) {
 	s.reportLeader(1038, "n3", "n3", 4)
 
 	if len(s.events) != 1 {
-		t.Fatalf("got %d events, want 1: %v", len(s.events), s.messages)
+		t.Fatalf("the failover produced %d events, want 1: %v", len(s.events), s.messages)
 	}
 	want := report.Event{
 		Time:           s.at(1038),
@@ -362,7 +362,7 @@ func TestLeaderEventDescribesFailover(t *testing.T) {
 	}
 }
 
-func TestTrackerFollowsMembershipChanges(t *testing.T) {
+func TestMonitorTracksMembershipChanges(t *testing.T) {
 	t.Parallel()
 	s := newReadyScenario("n1", "n2", "n3")
 

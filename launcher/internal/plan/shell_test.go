@@ -8,7 +8,7 @@ import (
 )
 
 // A --node-cmd must produce the same output as it would if typed into a shell.
-func TestNodeCommandPreservesShellSemantics(t *testing.T) {
+func TestCustomCommandBehavesAsIfTypedInShell(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct{ command, arg, want string }{
 		{`cd / && pwd`, "", "/"},
@@ -47,18 +47,18 @@ func TestNodeCommandPreservesShellSemantics(t *testing.T) {
 
 		out, err := exec.Command("/bin/sh", p.Nodes[0].Args...).CombinedOutput()
 		if err != nil {
-			t.Errorf("%q with argument %q failed: %v\n%s", tc.command, tc.arg, err, out)
+			t.Errorf("command %q with argument %q failed: %v\n%s", tc.command, tc.arg, err, out)
 			continue
 		}
 		if got := strings.TrimSpace(string(out)); got != tc.want {
-			t.Errorf("%q with argument %q printed %q, want %q", tc.command, tc.arg, got, tc.want)
+			t.Errorf("command %q with argument %q printed %q, want %q", tc.command, tc.arg, got, tc.want)
 		}
 	}
 }
 
 // The program must replace the shell, because the kernel only kills direct children when dengine-up
 // dies.
-func TestSingleProgramReplacesTheShell(t *testing.T) {
+func TestSimpleCommandReplacesShellProcess(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{`sh -c 'true; echo $$'`, `A='x; y' B="&${A}" sh -c "echo \$\$" $((1 + 1)) 2>&1`} {
 		cmd := exec.Command("/bin/sh", shellArgs(command, nil)...)
@@ -67,7 +67,7 @@ func TestSingleProgramReplacesTheShell(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, want := strings.TrimSpace(string(out)), strconv.Itoa(cmd.Process.Pid); got != want {
-			t.Errorf("%q ran with pid %s, want the shell's pid %s", command, got, want)
+			t.Errorf("command %q ran with pid %s, want the shell's pid %s", command, got, want)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func exists(dir, name string) bool {
 
 // A program started by a wrapper receives signals and its full grace period, even if it is in a
 // separate process group.
-func TestSignalsReachWrappedProgram(t *testing.T) {
+func TestSignalsReachProgramBehindWrapperScript(t *testing.T) {
 	t.Parallel()
 	for _, prefix := range []string{"", "setsid"} {
 		t.Run("Stop waits for a clean exit "+prefix, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			}
 
 			if !<-graceful {
-				t.Error("Stop = false, want true for an exit within the grace period")
+				t.Error("Stop reported a forced kill, want a clean exit within the grace period")
 			}
 			if !exists(dir, "saved") {
 				t.Error("the program did not get to finish its SIGTERM handler")
@@ -87,7 +87,7 @@ func TestSignalsReachWrappedProgram(t *testing.T) {
 			run, _, pid := startWrapped(t, prefix)
 
 			if run.Stop(100*time.Millisecond, nil) {
-				t.Error("Stop = true, want false once the grace period has expired")
+				t.Error("Stop reported a clean exit, want a forced kill after the grace period")
 			}
 			if harness.Alive(pid) {
 				t.Error("the program is still running after Stop")

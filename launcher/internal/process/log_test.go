@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestLastLines(t *testing.T) {
+func TestLogExcerptShowsLastLinesOrStartOfPanic(t *testing.T) {
 	t.Parallel()
 	var many []string
 	for i := range 30 {
@@ -31,7 +31,7 @@ func TestLastLines(t *testing.T) {
 }
 
 // Next returns each line exactly once, even while the file is being written.
-func TestLogReturnsEachLineOnce(t *testing.T) {
+func TestLogFileReaderReturnsEachLineOnce(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "n1.log")
 	file, err := os.Create(path)
@@ -49,7 +49,7 @@ func TestLogReturnsEachLineOnce(t *testing.T) {
 	wantNext := func(want ...string) {
 		t.Helper()
 		if got := log.Next(); !slices.Equal(got, want) {
-			t.Errorf("Next = %q, want %q", got, want)
+			t.Errorf("next lines read from the log file = %q, want %q", got, want)
 		}
 	}
 
@@ -71,6 +71,6 @@ func TestLogReturnsEachLineOnce(t *testing.T) {
 		t.Fatalf("got %d lines from the tail of a large file, want 2", len(lines))
 	}
 	if want := "last"; lines[1] != want {
-		t.Errorf("final line = %q, want %q", lines[1], want)
+		t.Errorf("last line read from a large log file = %q, want %q", lines[1], want)
 	}
 }

@@ -13,14 +13,14 @@ import (
 )
 
 // A single busy port is enough to rule out an offset.
-func TestFreeOffsetSkipsBusyPorts(t *testing.T) {
+func TestAutomaticPortSelectionSkipsBusyPorts(t *testing.T) {
 	t.Parallel()
 	o := plan.Options{BalancerKind: plan.Dengine, LogLevel: "info"}
 	unclaimed := func(int) bool { return false }
 	for range 5 { // retry if another test grabs the port first
 		first, ok := FreeOffset(o, 0, unclaimed)
 		if !ok {
-			t.Fatal("found no free offset")
+			t.Fatal("found no range of free ports")
 		}
 
 		busy := o
@@ -37,10 +37,10 @@ func TestFreeOffsetSkipsBusyPorts(t *testing.T) {
 
 		second, ok := FreeOffset(o, 0, unclaimed)
 		if !ok {
-			t.Fatal("found no second free offset")
+			t.Fatal("found no other range of free ports after occupying a port in the first")
 		}
 		if second == first {
-			t.Errorf("FreeOffset = %d, want a different offset because %s is in use", second, l.Addr())
+			t.Errorf("FreeOffset chose port offset %d, want a different one because %s is in use", second, l.Addr())
 		}
 		return
 	}
@@ -48,7 +48,7 @@ func TestFreeOffsetSkipsBusyPorts(t *testing.T) {
 }
 
 // A program listening on ::1 would intercept clients that connect to localhost.
-func TestCheckPortsDetectsIPv6Listener(t *testing.T) {
+func TestIPv6ListenerCountsAsPortConflict(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(harness.FreePorts(t, 1)[0])
 	l, err := net.Listen("tcp", "[::1]:"+port)
@@ -59,11 +59,11 @@ func TestCheckPortsDetectsIPv6Listener(t *testing.T) {
 
 	conflict := CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:" + port}})
 	if conflict == nil || !strings.Contains(conflict.Error(), "[::1]:"+port) {
-		t.Errorf("conflict = %v, want it to mention [::1]:%s", conflict, port)
+		t.Errorf("port conflict error = %v, want it to mention [::1]:%s", conflict, port)
 	}
 }
 
-func TestProbeFindsListenerThatDoesNotBlockBind(t *testing.T) {
+func TestBusyPortIsDetectedEvenIfBindSucceeds(t *testing.T) {
 	t.Parallel()
 	other, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -74,15 +74,15 @@ func TestProbeFindsListenerThatDoesNotBlockBind(t *testing.T) {
 	// Simulate macOS, where the bind succeeds.
 	listen := func(network, _ string) (net.Listener, error) { return net.Listen(network, "127.0.0.1:0") }
 	if err := probe(other.Addr().String(), listen); !errors.Is(err, syscall.EADDRINUSE) {
-		t.Errorf("probe = %v, want EADDRINUSE", err)
+		t.Errorf("probing a busy port returned %v, want EADDRINUSE", err)
 	}
 }
 
-func TestConflictSaysHowToFindUnknownProcess(t *testing.T) {
+func TestPortConflictErrorSaysHowToFindPortOwner(t *testing.T) {
 	t.Parallel()
 	// No process can hold an invalid port, so none is identified.
 	got := fmt.Sprint(CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:99999"}}))
 	if want := "lsof -nP -sTCP:LISTEN -iTCP:99999"; !strings.Contains(got, want) {
-		t.Errorf("conflict = %q, want it to contain %q", got, want)
+		t.Errorf("port conflict error = %q, want it to contain %q", got, want)
 	}
 }

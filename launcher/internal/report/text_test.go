@@ -75,7 +75,7 @@ func wideStatus() Status {
 	return s
 }
 
-func TestStatusTable(t *testing.T) {
+func TestStatusOutputMatchesGoldenFiles(t *testing.T) {
 	t.Parallel()
 	for name, s := range map[string]Status{"healthy": healthyStatus(), "degraded": degradedStatus(), "wide": wideStatus()} {
 		var b bytes.Buffer
@@ -107,7 +107,7 @@ func checkLineWidth(t *testing.T, text string) {
 }
 
 // Colours highlight problems without affecting column alignment.
-func TestColoursPreserveAlignment(t *testing.T) {
+func TestColouredOutputKeepsColumnsAligned(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	text := Text{Colour: true}
@@ -124,7 +124,7 @@ func TestColoursPreserveAlignment(t *testing.T) {
 	golden.Compare(t, "testdata/colours.golden", strings.ReplaceAll(b.String(), "\x1b", "ESC"))
 }
 
-func TestReadyTable(t *testing.T) {
+func TestStartupSummaryMatchesGoldenFiles(t *testing.T) {
 	t.Parallel()
 	withBalancer, noBalancer := healthyStatus(), healthyStatus()
 	noBalancer.Balancer, noBalancer.Temporary = nil, true
@@ -152,7 +152,7 @@ func TestReadyTable(t *testing.T) {
 	}
 }
 
-func TestWriteEvent(t *testing.T) {
+func TestEventOutputMatchesGoldenFile(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	for _, e := range []Event{
@@ -168,7 +168,7 @@ func TestWriteEvent(t *testing.T) {
 }
 
 // This covers the load command's output before, during and after a failover.
-func TestLoadOutputMatchesGoldenFiles(t *testing.T) {
+func TestLoadGeneratorOutputMatchesGoldenFiles(t *testing.T) {
 	t.Parallel()
 	steady := loadgen.Stats{Requests: 1000, P50: 900e3, P99: 2100e3, Slowest: loadgen.Request{Kind: "read", Latency: 5e6}, Stall: 6e6}
 	failover := loadgen.Stats{
