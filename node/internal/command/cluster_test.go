@@ -11,7 +11,7 @@ import (
 
 // The cluster setting either fills in the other settings or fails with an error that suggests a
 // fix.
-func TestClusterSettingDerivesOtherSettings(t *testing.T) {
+func TestNodeSettingsAreDerivedFromClusterFlag(t *testing.T) {
 	hostName, err := os.Hostname()
 	if err != nil {
 		t.Fatal(err)

@@ -54,7 +54,7 @@ func (p *process) line() string {
 	p.t.Helper()
 	line, err := p.stdout.ReadString('\n')
 	if err != nil {
-		p.t.Fatalf("%q: read a line of output: %v", p.cmd.Args[1:], err)
+		p.t.Fatalf("%q: reading a line of output: %v", p.cmd.Args[1:], err)
 	}
 	return strings.TrimSuffix(line, "\n")
 }
@@ -90,7 +90,7 @@ func startLossyProxy(t *testing.T, targetURL string, drop func() bool) *httptest
 	return server
 }
 
-func TestKVAndLock(t *testing.T) {
+func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 	cluster := nodetest.Start(t, nil)
 	for name, test := range map[string]func(*testing.T, *nodetest.Cluster){
 		"kv verbs return the documented output and status": testVerbs,
@@ -177,7 +177,7 @@ func testLockDescriptors(t *testing.T, c *nodetest.Cluster) {
 		t.Errorf("lock: %v", err)
 	}
 	if want := "three\nfour\n"; string(out) != want {
-		t.Errorf("output = %q, want %q", out, want)
+		t.Errorf("output of the command run under the lock = %q, want %q", out, want)
 	}
 }
 
@@ -192,7 +192,7 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 	got = append(got, key.line(), list.line())
 
 	if got, want := strings.Join(got, "|"), "||on|w/a\ton|||"; got != want {
-		t.Errorf("output lines = %q, want %q", got, want)
+		t.Errorf("lines printed by the running commands = %q, want %q", got, want)
 	}
 }
 
@@ -234,7 +234,7 @@ func testOutage(t *testing.T, c *nodetest.Cluster) {
 	list := run("kv", "watch", "--prefix", "o/")
 	lock := run("lock", "--wait", "1h", "outage", "--", "echo", "ran")
 	if got, want := key.line()+"|"+list.line()+"|"+lock.line(), "on|o/a\ton|ran"; got != want {
-		t.Errorf("output lines = %q, want %q", got, want)
+		t.Errorf("lines printed by the running commands = %q, want %q", got, want)
 	}
 	run("kv", "get", "o/a").wantExit(1, "")
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The tests in this file are subtests of TestKVAndLock.
+// The tests in this file are subtests of TestKVAndLockCommandsWorkAgainstRunningCluster.
 
 func testLockIsExclusive(t *testing.T, c *nodetest.Cluster) {
 	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")

@@ -81,7 +81,7 @@ func (n singleNode) start(t *testing.T, extraFlags ...string) {
 	})
 }
 
-func TestRestoreSupersedesUnlessCopying(t *testing.T) {
+func TestRestoreReplacesOldClusterUnlessCopyFlagIsSet(t *testing.T) {
 	t.Parallel()
 	original := newSingleNode(t)
 	original.start(t)
@@ -102,7 +102,7 @@ func TestRestoreSupersedesUnlessCopying(t *testing.T) {
 			saved := mustPipeThrough(t, "", "backup", "--at", original.dir, "--format", tt.format, "--out", "-")
 			_, info, err := backup.ReadState(strings.NewReader(saved))
 			if err != nil {
-				t.Fatalf("read the output of backup --out -: %v", err)
+				t.Fatalf("parsing the backup written to stdout: %v", err)
 			}
 
 			n := newSingleNode(t)
@@ -111,14 +111,14 @@ func TestRestoreSupersedesUnlessCopying(t *testing.T) {
 			}
 			args := append([]string{"restore", fmt.Sprint("--copy=", tt.asCopy), "-"}, n.flags...)
 			if out := mustPipeThrough(t, saved, args...); !strings.Contains(out, tt.wantOutput) {
-				t.Errorf("output = %q, want it to contain %q", out, tt.wantOutput)
+				t.Errorf("restore command's output = %q, want it to contain %q", out, tt.wantOutput)
 			}
 			if !tt.running {
 				n.start(t)
 			}
 
 			if got := mustPipeThrough(t, "", "kv", "get", "--at", n.dir, "colour"); strings.TrimSpace(got) != "blue" {
-				t.Errorf("value = %q, want blue", got)
+				t.Errorf("restored value = %q, want blue", got)
 			}
 			if got := mustPipeThrough(t, "", "backup", "--at", n.dir, "--format", "json"); !strings.Contains(got, `"ttl":`) {
 				t.Errorf("restored data = %s, want a key with a TTL", got)
@@ -130,14 +130,14 @@ func TestRestoreSupersedesUnlessCopying(t *testing.T) {
 			}
 			for what, text := range map[string]string{"ID": info.Cluster, "key": info.Lineage[0].Key} {
 				if got, want := bytes.Contains(identity, []byte(text)), !tt.asCopy; got != want {
-					t.Errorf("node.json contains the original's %s = %t, want %t", what, got, want)
+					t.Errorf("restored node.json: presence of the original cluster's %s = %t, want %t", what, got, want)
 				}
 			}
 		})
 	}
 }
 
-func TestDoctorTreatsDashAsStdio(t *testing.T) {
+func TestDoctorCommandTreatsDashAsStdinOrStdout(t *testing.T) {
 	t.Parallel()
 	n := newSingleNode(t)
 	n.start(t)
@@ -154,7 +154,7 @@ func TestDoctorTreatsDashAsStdio(t *testing.T) {
 	}
 }
 
-func TestCertsRejectsDashAsDirectory(t *testing.T) {
+func TestCertsCommandRejectsDashAsOutputDirectory(t *testing.T) {
 	t.Parallel()
 	if _, err := pipeThrough(t, "", "certs", "--out", "-", "n1=127.0.0.1"); err == nil {
 		t.Error("certs --out - succeeded, want an error")

@@ -28,7 +28,7 @@ func TestBackupRefusesToWriteToTerminal(t *testing.T) {
 		err := run(t.Context(), args, terminal, io.Discard, nil)
 		refused := err != nil && strings.Contains(err.Error(), "refusing to write the backup to a terminal")
 		if refused != wantRefusal {
-			t.Errorf("backup %s: error = %v, want error about writing to a terminal: %t", flags, err, wantRefusal)
+			t.Errorf("backup %s: error = %v (should refuse to write to a terminal: %t)", flags, err, wantRefusal)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func (s *slowSink) pause(d time.Duration) { s.pauses = append(s.pauses, d) }
 
 // Paced should flush and pause after every chunk, regardless of the write size. Each pause lasts
 // three times as long as the chunk took to write, capped at maxPause.
-func TestPacedFlushesAndPausesAfterEachChunk(t *testing.T) {
+func TestPacedWriterFlushesAndPausesAfterEachChunk(t *testing.T) {
 	t.Parallel()
 	const length = 10*chunkBytes + 17
 	for _, tt := range []struct {
@@ -67,7 +67,7 @@ func TestPacedFlushesAndPausesAfterEachChunk(t *testing.T) {
 				}
 				for _, d := range s.pauses {
 					if d != tt.pause {
-						t.Errorf("paused for %v after a %v flush, want %v", d, tt.flushLatency, tt.pause)
+						t.Errorf("the writer paused for %v after a %v flush, want %v", d, tt.flushLatency, tt.pause)
 					}
 				}
 			})

@@ -53,7 +53,7 @@ func healthyCluster(size int) doctor.Responses {
 
 // The responses are round-tripped through JSON first, as if they had been saved to a file. The
 // cases are not subtests because they share one golden file.
-func TestFindingsMatchGoldenFile(t *testing.T) {
+func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 	t.Parallel()
 	takeDown := func(m *doctor.Response) {
 		m.Status, m.ReceivedAt, m.StatusError = nil, time.Time{}, "connection refused"
@@ -267,7 +267,7 @@ func TestFindingsMatchGoldenFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := doctor.CountFindings(checks); got != tt.want {
-			t.Errorf("%s: got %d findings, want %d", tt.name, got, tt.want)
+			t.Errorf("%s: doctor reported %d problems, want %d", tt.name, got, tt.want)
 		}
 	}
 	golden.Compare(t, "testdata/findings.golden", out.String())
@@ -305,7 +305,7 @@ func TestSecurityWarningsAreSplitIntoProblemAndFix(t *testing.T) {
 
 // A saved file may come from an untrusted source, so any terminal escape sequences in it must not
 // be printed.
-func TestPrintStripsControlCharacters(t *testing.T) {
+func TestPrintedReportHasNoControlCharacters(t *testing.T) {
 	t.Parallel()
 	rs := healthyCluster(3)
 	rs.Members[0].Status.Members[0].ID, rs.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
@@ -316,9 +316,9 @@ func TestPrintStripsControlCharacters(t *testing.T) {
 	}
 
 	if strings.ContainsAny(out.String(), "\x1b\a\u009b") {
-		t.Errorf("output = %q, want no control characters", out.String())
+		t.Errorf("printed report = %q, want no control characters", out.String())
 	}
 	if !strings.Contains(out.String(), "n1") {
-		t.Errorf("output = %q, want it to mention n1", out.String())
+		t.Errorf("printed report = %q, want it to mention n1", out.String())
 	}
 }

@@ -60,13 +60,13 @@ func TestMembershipComesFromLeaderIfReachable(t *testing.T) {
 	otherService := fakeHealthPort(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
 	for _, addr := range []string{otherService, "127.0.0.1:1", "no address"} {
 		if _, err := membersAt(t, addr); err == nil || !strings.Contains(err.Error(), addr) {
-			t.Errorf("Members at %q: error = %v, want it to mention the address", addr, err)
+			t.Errorf("listing members at %q: error = %v, want it to mention the address", addr, err)
 		}
 	}
 }
 
 // FromLeader ignores the response if the leader's address now belongs to a node in another cluster.
-func TestFromLeaderIgnoresOtherCluster(t *testing.T) {
+func TestMemberListFromAnotherClusterIsIgnored(t *testing.T) {
 	t.Parallel()
 	otherNode := fakeHealthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Cluster: "y"}

@@ -27,7 +27,7 @@ func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (c
 
 		for _, name := range healthy {
 			if len(check.Findings) > 0 && strings.HasPrefix(check.Findings[0].Problem, "the state on "+name) {
-				t.Fatalf("finding = %q, want none about %s", check.Findings[0].Problem, name)
+				t.Fatalf("doctor reported %q, want no problem reported for healthy node %s", check.Findings[0].Problem, name)
 			}
 		}
 		if !strings.HasPrefix(check.Summary, "3 of 3") {
@@ -62,7 +62,7 @@ func TestDivergentReplicaIsReported(t *testing.T) {
 
 	stop := keepWriting(t, c.Nodes[0])
 	if check := compareReplicas(t, c, "n1", "n2", "n3"); len(check.Findings) > 0 {
-		t.Errorf("findings for equal replicas under writes = %+v, want none", check.Findings)
+		t.Errorf("doctor reported %+v for identical replicas while writes were running, want no problems", check.Findings)
 	}
 	stop()
 
@@ -76,10 +76,10 @@ func TestDivergentReplicaIsReported(t *testing.T) {
 	expectFinding := func(when string) {
 		check := compareReplicas(t, c, "n1", "n3")
 		if len(check.Findings) != 1 || !strings.HasPrefix(check.Findings[0].Problem, want) {
-			t.Errorf("findings %s = %+v, want one starting with %q", when, check.Findings, want)
+			t.Errorf("with one corrupt replica and %s, doctor reported %+v, want one problem starting with %q", when, check.Findings, want)
 		}
 	}
-	expectFinding("without writes")
+	expectFinding("no writes running")
 	defer keepWriting(t, c.Nodes[0])()
-	expectFinding("under writes")
+	expectFinding("writes running")
 }

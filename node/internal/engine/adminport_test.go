@@ -13,7 +13,7 @@ import (
 )
 
 // When the admin port rejects a change, the error includes a code, the cause and the node's name.
-func TestAdminPortExplainsRejections(t *testing.T) {
+func TestAdminPortExplainsWhyItRejectsRequests(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	client := admin.NewClient(c.Configs[0].DataDir, nil)

@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clustertest"
 )
 
-func TestWriteReadDelete(t *testing.T) {
+func TestKeysCanBeWrittenReadAndDeleted(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	leader := c.Leader()

@@ -2,7 +2,7 @@ package engine
 
 import "testing"
 
-func TestConflictPrefixHidesTheEndOfTheKey(t *testing.T) {
+func TestTransactionConflictRevealsOnlyPrefixOfKey(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]string{
 		"app/sessions/secret": "app/sessions/",
@@ -10,7 +10,7 @@ func TestConflictPrefixHidesTheEndOfTheKey(t *testing.T) {
 		"":                    "",
 	} {
 		if got := (Conflicts{lastKey: key}).Prefix(); got != want {
-			t.Errorf("Prefix of %q = %q, want %q", key, got, want)
+			t.Errorf("prefix reported for a conflict on key %q = %q, want %q", key, got, want)
 		}
 	}
 }

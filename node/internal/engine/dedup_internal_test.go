@@ -9,7 +9,7 @@ import (
 
 // The fingerprint must depend on every field of a write and on the boundaries between fields. We
 // also check a golden value, because all versions must compute the same fingerprint.
-func TestFingerprintIsDistinctAndStable(t *testing.T) {
+func TestCommandsHaveDistinctAndStableFingerprints(t *testing.T) {
 	t.Parallel()
 	conditionalPut := func(kind kv.CondKind, revs ...uint64) kv.Command {
 		return kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kind, Revs: revs}}
@@ -36,6 +36,6 @@ func TestFingerprintIsDistinctAndStable(t *testing.T) {
 
 	golden := conditionalPut(kv.CondMatch, 1)
 	if got := fmt.Sprintf("%x", fingerprint(&golden)); got != "f421d639fdfa497370b308c791fd52e2" {
-		t.Errorf("fingerprint: got %s, want f421d639fdfa497370b308c791fd52e2", got)
+		t.Errorf("command fingerprint changed: got %s, want f421d639fdfa497370b308c791fd52e2", got)
 	}
 }

@@ -92,7 +92,7 @@ func TestLateDuplicateDoesNotUndoNewerWrites(t *testing.T) {
 		t.Fatalf("retry of the last write: %v", err)
 	}
 	if !retry.Replayed {
-		t.Error("retry of the last write: Replayed = false, want true")
+		t.Error("retry of the last write was not marked as a replay of the stored response")
 	}
 
 	v, err := n.Get(t.Context(), []byte("a"), engine.ReadOptions{})
@@ -100,10 +100,10 @@ func TestLateDuplicateDoesNotUndoNewerWrites(t *testing.T) {
 		t.Fatalf("Get: %v", err)
 	}
 	if want := fmt.Sprint("new ", overwrites-1); string(v.Value) != want {
-		t.Errorf("value = %q, want %q", v.Value, want)
+		t.Errorf("value after the late retries = %q, want %q", v.Value, want)
 	}
 	if want := first.Writes + overwrites; v.Writes != want {
-		t.Errorf("write count = %d, want %d", v.Writes, want)
+		t.Errorf("key's write count after the late retries = %d, want %d", v.Writes, want)
 	}
 }
 
@@ -240,7 +240,7 @@ func TestOneClientCannotFillIdempotencyTable(t *testing.T) {
 	}
 	stored--
 	if stored < limit*3/4 {
-		t.Errorf("client was rejected after %d keys, want at least %d", stored, limit*3/4)
+		t.Errorf("client was rejected after %d idempotency keys, want at least %d", stored, limit*3/4)
 	}
 	wantStatus(t, "PUT over the client's share", rejection, 503, "idempotency_share_exceeded")
 	wantHeader(t, "PUT over the client's share", rejection, "Dengine-Outcome", "not-applied")
@@ -256,7 +256,7 @@ func TestOneClientCannotFillIdempotencyTable(t *testing.T) {
 
 // The same Txn value is submitted twice when a batch turns out to be full. It must still be
 // recognised as the same write.
-func TestResubmittedTxnIsDeduplicated(t *testing.T) {
+func TestResubmittedTransactionIsDeduplicated(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).Nodes[0]
 	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, DedupID: engine.DedupID{Key: []byte("k")}}
@@ -267,7 +267,7 @@ func TestResubmittedTxnIsDeduplicated(t *testing.T) {
 			t.Fatalf("attempt %d: %v", i+1, err)
 		}
 		if want := i == 1; res.Replayed != want {
-			t.Errorf("attempt %d: Replayed = %t, want %t", i+1, res.Replayed, want)
+			t.Errorf("attempt %d: whether the stored response was replayed: got %t, want %t", i+1, res.Replayed, want)
 		}
 	}
 }

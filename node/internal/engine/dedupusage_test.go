@@ -13,7 +13,7 @@ import (
 )
 
 // A table that is filling up is logged, and its keys expire even if clients stop writing.
-func TestNearlyFullTableIsLoggedAndRecovers(t *testing.T) {
+func TestNodeLogsWhenIdempotencyTableFillsAndRecovers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) {
 		cfg.MaxIdempotencyKeys = 4

@@ -78,7 +78,7 @@ func (c *cluster) readMuxResponse(r *bufio.Reader) (uint32, clustertest.Response
 
 // Many writes in a session can share one connection. Each response carries its request's ID, and a
 // retry on a different connection receives the stored response.
-func TestMuxServesSessionWrites(t *testing.T) {
+func TestWritesInSessionCanShareMultiplexedConnection(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	leader := c.Leader()
@@ -120,7 +120,7 @@ func TestMuxServesSessionWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, resp := c.readMuxResponse(r); resp.Status != protocol.StatusDeclined {
-		t.Errorf("upgrade request inside a mux: got %+v, want status %d", resp, protocol.StatusDeclined)
+		t.Errorf("upgrade request on an already multiplexed connection: got %+v, want status %d", resp, protocol.StatusDeclined)
 	}
 
 	follower := c.Others(leader)[0]
@@ -137,7 +137,7 @@ func TestMuxServesSessionWrites(t *testing.T) {
 }
 
 // Close responds to in-flight writes, but does not wait for clients to close idle connections.
-func TestCloseDrainsMuxConnections(t *testing.T) {
+func TestShutdownDrainsMultiplexedConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	leader := c.Leader()
@@ -178,12 +178,12 @@ func TestCloseDrainsMuxConnections(t *testing.T) {
 	case err == nil:
 		t.Error("idle connection received data, want it to be closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		t.Error("read from the idle connection timed out, want the connection to be closed")
+		t.Error("reading from the idle connection timed out, want the connection to be closed")
 	}
 }
 
 // Every write on a mux receives its own response, even when several share a log entry.
-func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
+func TestEachMultiplexedWriteGetsItsOwnResponse(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) {
 		// Force the writes to span several entries.
@@ -225,7 +225,7 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 
 // A mux only serves reads of small values. For any other read, the node tells the balancer to use a
 // dedicated connection, and the mux stays usable.
-func TestMuxOnlyServesSmallReads(t *testing.T) {
+func TestMultiplexedConnectionDeclinesLargeOrSlowReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	leader := c.Leader()

@@ -7,7 +7,7 @@ import (
 )
 
 // A page must never be older than the previous one, even if they come from different nodes.
-func TestPaginationIsMonotonicAcrossNodes(t *testing.T) {
+func TestNextScanPageIsNeverStalerOnAnotherNode(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 30 {

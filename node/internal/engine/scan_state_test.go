@@ -102,7 +102,7 @@ func TestScanLimitsPageSize(t *testing.T) {
 		t.Errorf("Scan returned %d items, want 4", len(p.Items))
 	}
 	if string(p.Next) != "k000004" {
-		t.Errorf("next key = %q, want k000004", p.Next)
+		t.Errorf("first key of the next page = %q, want k000004", p.Next)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 // A write that is waiting for a leader must be dropped when the client disconnects.
-func TestWriteWaitingForLeaderIsDroppedOnDisconnect(t *testing.T) {
+func TestLeaderlessNodeDropsWriteWhenClientDisconnects(t *testing.T) {
 	t.Parallel()
 	raft := harness.FreePorts(t, 2)
 	members := []consensus.Member{{ID: "n1", Raft: raft[0]}, {ID: "n2", Raft: raft[1]}}
@@ -62,7 +62,7 @@ func TestWriteWaitingForLeaderIsDroppedOnDisconnect(t *testing.T) {
 
 // Queued writes on a mux must be dropped if the balancer closes it first. We delay the mux by
 // pipelining its upgrade request behind a long poll.
-func TestWritesOnClosedMuxAreDropped(t *testing.T) {
+func TestClosingMultiplexedConnectionDropsQueuedWrites(t *testing.T) {
 	t.Parallel()
 	node := clustertest.StartSingleWithClient(t)
 	node.Write("watched", "x")
@@ -77,11 +77,11 @@ func TestWritesOnClosedMuxAreDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, _ := io.ReadAll(c); !strings.Contains(string(got), "HTTP/1.1 101") {
-		t.Fatalf("responses = %q, want a 101 for the mux upgrade", got)
+		t.Fatalf("responses = %q, want a 101 for the upgrade to multiplexing", got)
 	}
 
-	harness.Until(t, "the mux to close", func() bool { return node.API.Server().Stats().Open == 0 })
+	harness.Until(t, "the multiplexed connection to close", func() bool { return node.API.Server().Stats().Open == 0 })
 	if status := node.Do("GET", "/kv/a", "").Status; status != http.StatusNotFound {
-		t.Errorf("GET after the abandoned write: status = %d, want 404", status)
+		t.Errorf("GET of the key whose write should have been dropped: status = %d, want 404", status)
 	}
 }

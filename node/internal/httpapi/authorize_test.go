@@ -84,7 +84,7 @@ func TestTokenPermissionsAreEnforced(t *testing.T) {
 
 // An anonymous client must not be able to reach a token's idempotency keys by sending the token's
 // name as its Authorization header.
-func TestIdempotencyScopesDoNotCollide(t *testing.T) {
+func TestAnonymousClientsHaveSeparateIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	c, secrets := startWithTokens(t, "shop write:shop/", "- - write:public/")
 	for path, authorization := range map[string]string{"/kv/public/a": "shop", "/kv/shop/a": "Bearer " + secrets[0]} {

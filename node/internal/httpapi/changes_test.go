@@ -44,7 +44,7 @@ func parseChanges(t *testing.T, resp harness.Response) (text, since string) {
 	return strings.Join(words, " "), page.Since
 }
 
-func TestListSinceReturnsOnlyChanges(t *testing.T) {
+func TestSinceParameterListsOnlyChangedKeys(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	since := ""
@@ -54,7 +54,7 @@ func TestListSinceReturnsOnlyChanges(t *testing.T) {
 		var got string
 		got, since = parseChanges(t, c.Do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
 		if got != want {
-			t.Fatalf("changes = %q, want %q", got, want)
+			t.Fatalf("changes listed since the previous request = %q, want %q", got, want)
 		}
 		if elapsed := time.Since(start); elapsed > 20*time.Second {
 			t.Fatalf("listing changes took %v, want an immediate response", elapsed)
@@ -81,11 +81,11 @@ func TestListSinceReturnsOnlyChanges(t *testing.T) {
 	c.Write("q", "4")
 	c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
 	if got, _ := parseChanges(t, <-waiting); got != "-p/b" {
-		t.Errorf("changes after p/b was touched and expired = %q, want -p/b", got)
+		t.Errorf("changes listed after key p/b expired = %q, want its deletion (-p/b)", got)
 	}
 }
 
-func TestListSinceRejectsInvalidPositions(t *testing.T) {
+func TestInvalidSinceParameterIsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
 	_, since := parseChanges(t, c.Do("GET", "/kv?prefix=p/&since=", ""))

@@ -71,7 +71,7 @@ func TestInvalidDedupHeadersAreRejected(t *testing.T) {
 
 // Two clones of a process can send identical writes with the same number in a series. Replaying the
 // first clone's response to the second would silently lose the second write.
-func TestClonedClientsDoNotShareResponses(t *testing.T) {
+func TestCloneOfClientDoesNotGetResponseMeantForOriginal(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 
@@ -81,14 +81,14 @@ func TestClonedClientsDoNotShareResponses(t *testing.T) {
 	}{{"a:1:x", 200}, {"a:1:x", 200}, {"a:1:y", 422}, {"a:2:y", 200}, {"a:1:x", 422}} {
 		resp := c.Do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
 		if resp.Status != step.status {
-			t.Errorf("key %s: status = %d, want %d", step.key, resp.Status, step.status)
+			t.Errorf("PUT with idempotency key %s: status = %d, want %d", step.key, resp.Status, step.status)
 		}
 	}
 }
 
 // When the deduplication table is full, new IDs are rejected but retries of existing ones are still
 // replayed.
-func TestFullDedupTableRejectsOnlyNewIDs(t *testing.T) {
+func TestFullDedupTableRejectsNewIDsButServesRetries(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
 	session := openSession(c)

@@ -83,7 +83,7 @@ func TestLongPollIgnoresUnrelatedWrites(t *testing.T) {
 	}
 }
 
-func TestLongPollStopsOnTimeoutDisconnectOrDrain(t *testing.T) {
+func TestTimeoutClientDisconnectOrShutdownEndsLongPoll(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	c.Write("a", "v")
@@ -146,7 +146,7 @@ func TestLongPollRespectsTokenPermissions(t *testing.T) {
 	revoked := time.Now()
 	wantStatus(t, "long poll with a revoked token", <-waiting, 401)
 	if elapsed := time.Since(revoked); elapsed > 20*time.Second {
-		t.Errorf("long poll returned %v after its token was revoked, want at most 20s", elapsed)
+		t.Errorf("long poll took %v to return after its token was revoked, want at most 20s", elapsed)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestKeyExpiresAfterTTL(t *testing.T) {
 	c.Do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
 	ttl, _ := time.ParseDuration(c.Do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
 	if ttl < time.Hour-harness.WaitTimeout || ttl > time.Hour {
-		t.Errorf("Dengine-TTL = %v, want about 1h", ttl)
+		t.Errorf("Dengine-TTL header of a key just written = %v, want about 1h", ttl)
 	}
 	wantBodyContains(t, "GET /kv", c.Do("GET", "/kv", ""), `"ttl":"3`)
 

@@ -11,7 +11,7 @@ import (
 )
 
 // Each response must be counted exactly once, under the right class and status.
-func TestResponsesAreCounted(t *testing.T) {
+func TestResponsesAreCountedByRequestTypeAndStatus(t *testing.T) {
 	t.Parallel()
 	s := clustertest.StartSingle(t)
 

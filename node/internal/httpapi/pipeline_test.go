@@ -16,7 +16,7 @@ import (
 )
 
 // This test cannot run in parallel, because it would count other tests' allocations.
-func TestEventualReadAllocatesNothing(t *testing.T) {
+func TestEventuallyConsistentReadDoesNotAllocate(t *testing.T) {
 	if harness.Race {
 		t.Skip("the race detector allocates")
 	}
@@ -49,7 +49,7 @@ func TestEventualReadAllocatesNothing(t *testing.T) {
 			got = min(got, testing.AllocsPerRun(5, read))
 		}
 		if got >= 1 {
-			t.Errorf("Accept %s: got %v allocations, want less than 1", accept, got)
+			t.Errorf("GET with Accept %s: got %v allocations, want less than 1", accept, got)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 	}
 
 	if rounds = counterValue(t, s, "read_rounds_total") - rounds; rounds > numKeys/10 {
-		t.Errorf("%d reads took %d rounds, want at most %d", numKeys, rounds, numKeys/10)
+		t.Errorf("%d pipelined reads needed %d leadership checks, want at most %d", numKeys, rounds, numKeys/10)
 	}
 }
 

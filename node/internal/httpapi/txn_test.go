@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clustertest"
 )
 
-func TestTxn(t *testing.T) {
+func TestTransactionsWorkOverHTTP(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	c.Write("a", "text")

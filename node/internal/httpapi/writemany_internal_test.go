@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFailedBatchReportsTrueOutcome(t *testing.T) {
+func TestBatchErrorSaysWhetherWritesMayHaveBeenApplied(t *testing.T) {
 	t.Parallel()
 	item := func(index uint64, err error) *batchItem {
 		return &batchItem{Outcome: engine.Outcome{Result: engine.Result{Index: index}, Err: err}}
@@ -37,7 +37,7 @@ func TestFailedBatchReportsTrueOutcome(t *testing.T) {
 			t.Errorf("%s: error = %v, want %v", name, err, tt.want)
 		}
 		if errors.Is(err, consensus.ErrOutcomeUnknown) && errors.Is(err, consensus.ErrNotApplied) {
-			t.Errorf("%s: error = %v, want only one outcome", name, err)
+			t.Errorf("%s: error %v wraps both ErrOutcomeUnknown and ErrNotApplied, want at most one", name, err)
 		}
 	}
 }
@@ -61,22 +61,22 @@ func FuzzBatch(f *testing.F) {
 		}
 		var want struct{ Writes []json.RawMessage }
 		if err := json.Unmarshal([]byte(body), &want); err != nil {
-			t.Fatalf("accepted invalid JSON: %v", err)
+			t.Fatalf("decodeBatch accepted invalid JSON: %v", err)
 		}
 		if len(items) != len(want.Writes) {
-			t.Fatalf("got %d writes, want %d", len(items), len(want.Writes))
+			t.Fatalf("decodeBatch returned %d writes, want %d", len(items), len(want.Writes))
 		}
 
 		for i, item := range items {
 			alone, err := r.decodeBatch([]byte(`{"writes":[` + string(want.Writes[i]) + `]}`))
 			if err != nil {
-				t.Fatalf("write %d alone: %v", i, err)
+				t.Fatalf("decoding write %d in a batch by itself: %v", i, err)
 			}
 			if (item.invalid == nil) != (alone[0].invalid == nil) {
 				t.Errorf("write %d: error = %v, want %v", i, item.invalid, alone[0].invalid)
 			}
 			if diff := cmp.Diff(alone[0].write, item.write, cmp.AllowUnexported(engine.Condition{})); diff != "" {
-				t.Errorf("write %d (-alone +batched):\n%s", i, diff)
+				t.Errorf("write %d decodes differently alone and in a batch (-alone +batched):\n%s", i, diff)
 			}
 		}
 	})

@@ -51,7 +51,7 @@ func batchResults(t *testing.T, resp harness.Response) (summaries []string) {
 func wantResults(t *testing.T, resp harness.Response, want ...string) {
 	t.Helper()
 	if diff := cmp.Diff(want, batchResults(t, resp)); diff != "" {
-		t.Errorf("results (-want +got):\n%s", diff)
+		t.Errorf("results of the batched writes (-want +got):\n%s", diff)
 	}
 }
 
@@ -99,12 +99,12 @@ func TestBatchedWritesFailIndependently(t *testing.T) {
 		wantResults(t, resp, want...)
 		wantHeader(t, "batch", resp, protocol.HeaderOutcome, "not-applied")
 		if got := c.Do("GET", "/kv/ok/n?raw", "", auth).Body; got != fmt.Sprint(i+1) {
-			t.Errorf("counter = %s, want %d", got, i+1)
+			t.Errorf("counter value after the batch = %s, want %d", got, i+1)
 		}
 	}
 }
 
-func TestBatchedWritesCanBeRetriedAlone(t *testing.T) {
+func TestBatchedWritesCanBeRetriedIndividually(t *testing.T) {
 	t.Parallel()
 	c, secrets := startWithTokens(t, "app read: write:", "other read: write:")
 	auth := "Authorization: Bearer " + secrets[0]
@@ -125,7 +125,7 @@ func TestBatchedWritesCanBeRetriedAlone(t *testing.T) {
 {"status":200,"body":%s}
 ]}`, put.Header.Get("ETag"), del.Header.Get("ETag"), add.Body)
 	if diff := cmp.Diff(want, first.Body); diff != "" {
-		t.Errorf("results (-alone +batched):\n%s", diff)
+		t.Errorf("results differ between individual and batched writes (-alone +batched):\n%s", diff)
 	}
 
 	resent := c.Do("POST", "/kv/batch", batch, auth, "Idempotency-Key: added-by-a-proxy")
@@ -159,11 +159,11 @@ func TestMalformedBatchAppliesNothing(t *testing.T) {
 		})
 	}
 	if got := getPage(c, "").keys(); got != "" {
-		t.Errorf("keys = %q, want none", got)
+		t.Errorf("keys stored after the malformed batches = %q, want none", got)
 	}
 }
 
-func TestBatchSpansLogEntries(t *testing.T) {
+func TestLargeBatchCanSpanSeveralLogEntries(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	pair := []string{`"put":"a","value":"` + strings.Repeat("x", 1500) + `"`, `"if":[{"key":"b","exists":true}]`}
@@ -171,7 +171,7 @@ func TestBatchSpansLogEntries(t *testing.T) {
 	wantResults(t, resp, slices.Repeat([]string{"200", "412 precondition_failed"}, 500)...)
 }
 
-func TestBatchChecksQuotaPerWrite(t *testing.T) {
+func TestQuotaIsCheckedForEachWriteInBatch(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })
 	c := clustertest.NewClient(t, cluster.Servers[0])
@@ -180,14 +180,14 @@ func TestBatchChecksQuotaPerWrite(t *testing.T) {
 	wantResults(t, resp, "507 quota_exceeded", "200", "200")
 }
 
-func TestBatchWithFullDeduplicationTable(t *testing.T) {
+func TestBatchPartlySucceedsWhenDeduplicationTableFills(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys = 1 })
 	resp := c.Do("POST", "/kv/batch", batchBody(`"delete":"a"`, `"delete":"b"`))
 	wantResults(t, resp, "200", "503 deduplication_full")
 }
 
-func TestHeldKeyDoesNotDelayBatch(t *testing.T) {
+func TestBatchDoesNotWaitForKeyLockedByTransaction(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	want := []string{"503 key_held", "200"}
@@ -205,7 +205,7 @@ func TestHeldKeyDoesNotDelayBatch(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("results (-want +got):\n%s", diff)
+		t.Errorf("results of the batched writes (-want +got):\n%s", diff)
 	}
 }
 
@@ -225,16 +225,16 @@ func TestOnlyLeaderAcceptsBatchFromBalancer(t *testing.T) {
 	wantHeader(t, "batch", resp, protocol.HeaderSequence, "7")
 }
 
-func TestBatchIsDeclinedOnMux(t *testing.T) {
+func TestMultiplexedConnectionDeclinesBatchRequests(t *testing.T) {
 	t.Parallel()
 	batch := batchBody(`"delete":"a"`)
 	request := fmt.Appendf(nil, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
 	if got := sendFrame(t, clustertest.StartSingle(t), request); got != nil {
-		t.Errorf("response = %q, want status %d", got, protocol.StatusDeclined)
+		t.Errorf("response to a batch on a multiplexed connection = %q, want status %d", got, protocol.StatusDeclined)
 	}
 }
 
-func TestOperationsAreCounted(t *testing.T) {
+func TestMetricsCountEachOperationInMultiKeyRequests(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	c.Do("PUT", "/kv/a", "x")

@@ -87,7 +87,7 @@ func randomChange(random *rand.Rand) kv.Command {
 
 // Clients read pages of random sizes from nodes with random lag, while the keys are modified in
 // every possible way.
-func TestClientCopyIsConsistentAfterLastPage(t *testing.T) {
+func TestClientIsInSyncAfterReadingAllChanges(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	m := new(kv.Machine)
@@ -114,7 +114,7 @@ func TestClientCopyIsConsistentAfterLastPage(t *testing.T) {
 			t.Fatalf("step %d: reading changes under %q: %v", step, client.prefix, err)
 		}
 		if want := revisions(items, client.prefix); !maps.Equal(client.revs, want) {
-			t.Fatalf("step %d: client's copy of %q differs (-want +got):\n%s", step, client.prefix, cmp.Diff(want, client.revs))
+			t.Fatalf("step %d: client's copy of the keys under %q differs from the store (-want +got):\n%s", step, client.prefix, cmp.Diff(want, client.revs))
 		}
 	}
 
@@ -123,14 +123,14 @@ func TestClientCopyIsConsistentAfterLastPage(t *testing.T) {
 	}
 }
 
-func TestOnlyChangesAreReturned(t *testing.T) {
+func TestChangeFeedOmitsUnchangedKeys(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	apply(m, put("p/a", "v"), put("p/b", "v"), put("p/c", "v"), put("p/d", "v"))
 	client := newMirror("p/")
 	for i, wantMore := range []bool{true, false} {
 		if _, more, _ := client.read(t, m.Items(), 2); more != wantMore {
-			t.Fatalf("page %d of an unchanged prefix: more = %t, want %t", i+1, more, wantMore)
+			t.Fatalf("initial listing, page %d: whether more pages follow: got %t, want %t", i+1, more, wantMore)
 		}
 	}
 
@@ -147,7 +147,7 @@ func TestOnlyChangesAreReturned(t *testing.T) {
 	}
 }
 
-func TestPositionBeforeASnapshotIsTooOld(t *testing.T) {
+func TestChangesFromBeforeLoadedSnapshotCannotBeListed(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	apply(m, put("a", ""), put("b", ""))

@@ -15,7 +15,7 @@ func (f *fixture) expired(id byte) bool {
 }
 
 // The clock only advances when an entry is applied, and uses the time recorded by the leader.
-func TestOnlyEntriesAdvanceClock(t *testing.T) {
+func TestOnlyTimestampedLogEntriesAdvanceExpiryClock(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 
@@ -24,17 +24,17 @@ func TestOnlyEntriesAdvanceClock(t *testing.T) {
 		f.m.Advance(f.m.Index()+1, f.term) // raft's internal entries
 	}
 	if f.expired(1) {
-		t.Error("session expired even though no entry advanced the clock")
+		t.Error("session expired although only Raft's internal entries, which have no timestamp, were applied")
 	}
 
 	f.apply(put("a", "v"))
 	if !f.expired(1) {
-		t.Error("session did not expire after an entry advanced the clock to its timeout")
+		t.Error("session did not expire although a log entry's timestamp reached the session's deadline")
 	}
 }
 
 // A new leader continues from the current cluster time, regardless of its own clock.
-func TestClockContinuesAcrossTerms(t *testing.T) {
+func TestExpiryClockContinuesAcrossLeaderChanges(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 
@@ -54,7 +54,7 @@ func TestClockContinuesAcrossTerms(t *testing.T) {
 }
 
 // An entry that was created in one term but logged in another must not advance the clock.
-func TestEntryFromOtherTermDoesNotAdvanceClock(t *testing.T) {
+func TestExpiryClockIgnoresTimestampFromAnotherTerm(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 
@@ -75,7 +75,7 @@ func TestEntryFromOtherTermDoesNotAdvanceClock(t *testing.T) {
 }
 
 // Entries can be logged out of order, but the clock must never go backwards or overflow.
-func TestClockNeverGoesBackwards(t *testing.T) {
+func TestExpiryClockNeverGoesBackwards(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.advance(sessionTimeout - 1)
@@ -98,7 +98,7 @@ func TestClockNeverGoesBackwards(t *testing.T) {
 		f.elapsed = absurd
 		f.apply(put("a", "v"))
 		if f.expired(2) {
-			t.Errorf("an elapsed time of %d expired session 2, want that time ignored", absurd)
+			t.Errorf("session 2 expired because of a log entry with timestamp %d, which should have been ignored", absurd)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (f *fixture) wantResult(c kv.Command, status kv.Status, replayed bool) kv.R
 		f.t.Errorf("%s: status = %s, want %s", name, statusNames[r.Status], statusNames[status])
 	}
 	if r.Replayed != replayed {
-		f.t.Errorf("%s: Replayed = %t, want %t", name, r.Replayed, replayed)
+		f.t.Errorf("%s: whether a stored result was replayed: got %t, want %t", name, r.Replayed, replayed)
 	}
 	return r
 }
@@ -153,7 +153,7 @@ func TestRetryReturnsOriginalResult(t *testing.T) {
 
 			retry := f.apply(w)
 			if !retry.Replayed {
-				t.Errorf("%s: retry returned %+v, want a replay", name, retry)
+				t.Errorf("%s: retry returned %+v, want a replay of the stored result", name, retry)
 			}
 			if retry.Replayed = false; retry != first {
 				t.Errorf("%s: retry returned %+v, want the first result %+v", name, retry, first)
@@ -185,10 +185,10 @@ func TestReusedSequenceNumberIsRejected(t *testing.T) {
 			for j, w := range writes {
 				r := f.apply(inSession(w, 1, number))
 				if want := i == j; r.Replayed != want {
-					t.Errorf("write %d reusing write %d's sequence number: Replayed = %t, want %t", j, i, r.Replayed, want)
+					t.Errorf("write %d reused the sequence number of write %d; treated as a retry: got %t, want %t", j, i, r.Replayed, want)
 				}
 				if got, want := r.Status == kv.StatusSequenceReused, i != j; got != want {
-					t.Errorf("write %d reusing write %d's sequence number: rejected = %t, want %t", j, i, got, want)
+					t.Errorf("write %d reused the sequence number of write %d; rejected for reuse: got %t, want %t", j, i, got, want)
 				}
 			}
 		}
@@ -232,7 +232,7 @@ func TestOutOfOrderWritesExecuteOnce(t *testing.T) {
 
 	for n := range seen {
 		if it, _ := f.m.Get(fmt.Append(nil, n)); it.Writes != 1 {
-			t.Errorf("sequence number %d was executed %d times, want once", n, it.Writes)
+			t.Errorf("the write with sequence number %d was executed %d times, want once", n, it.Writes)
 		}
 	}
 }
@@ -279,7 +279,7 @@ func (f *fixture) fillSessions() {
 }
 
 // A session that has just expired stays expired even if a new leader raises the timeout.
-func TestLongerTimeoutDoesNotReviveSessions(t *testing.T) {
+func TestRaisingTimeoutDoesNotReviveExpiredSessions(t *testing.T) {
 	f := newFixture(t)
 	f.fillSessions()
 
@@ -305,7 +305,7 @@ func TestExpiredSessionsAreRemovedIncrementally(t *testing.T) {
 		other.wantResult(late, kv.StatusSessionUnknown, false)
 		f.wantSessions(left, left*kv.Slots)
 		if f.m.View().Hash() != other.m.View().Hash() {
-			t.Errorf("original and restored machines differ after removing expired sessions")
+			t.Errorf("original and restored state machines differ after removing expired sessions")
 		}
 	}
 
@@ -325,7 +325,7 @@ func TestClosedSessionRejectsWrites(t *testing.T) {
 	f.wantValue("a", "v")
 
 	if u := f.m.Usage(); u != (kv.Usage{}) {
-		t.Errorf("usage after closing the session: got %+v, want zero", u)
+		t.Errorf("deduplication table usage after closing the session: got %+v, want zero", u)
 	}
 }
 
@@ -345,7 +345,7 @@ func TestActivityKeepsSessionAlive(t *testing.T) {
 	}
 }
 
-func TestOpeningSessionTwiceKeepsResults(t *testing.T) {
+func TestReopeningSessionKeepsItsStoredResponses(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.wantResult(inSession(put("a", "v"), 1, 1), kv.StatusOK, false)
@@ -356,7 +356,7 @@ func TestOpeningSessionTwiceKeepsResults(t *testing.T) {
 }
 
 // A full table rejects new sessions rather than evicting ones that may still see retries.
-func TestFullTableRejectsNewSessions(t *testing.T) {
+func TestNewSessionsAreRejectedAtSessionLimit(t *testing.T) {
 	f := newFixture(t)
 	for id := range byte(maxSessions) {
 		f.open(id)
@@ -381,7 +381,7 @@ func TestFullTableRejectsNewSessions(t *testing.T) {
 }
 
 // An idempotency key expires a fixed time after the write, regardless of retries.
-func TestIdempotencyKeyExpiresAfterWindow(t *testing.T) {
+func TestIdempotencyKeyExpiresAfterRetentionPeriod(t *testing.T) {
 	f := newFixture(t)
 	w := withIdempotencyKey(put("a", "v"), "id")
 	first := f.wantResult(w, kv.StatusOK, false)
@@ -390,13 +390,13 @@ func TestIdempotencyKeyExpiresAfterWindow(t *testing.T) {
 
 	f.advance(1)
 	if r := f.wantResult(w, kv.StatusOK, false); r.Rev == first.Rev {
-		t.Errorf("write after the key expired returned %+v, want a new revision", r)
+		t.Errorf("after its idempotency key expired, the write returned %+v, want a new revision", r)
 	}
 	f.advance(keyWindow - 1)
 	f.wantResult(w, kv.StatusOK, true) // the second write started a new window
 }
 
-func TestReusedIdempotencyKeyIsRejected(t *testing.T) {
+func TestIdempotencyKeyCannotBeReusedForDifferentWrite(t *testing.T) {
 	f := newFixture(t)
 	f.wantResult(withIdempotencyKey(put("a", "v"), "id"), kv.StatusOK, false)
 	f.wantResult(withIdempotencyKey(put("a", "other"), "id"), kv.StatusKeyReused, false)
@@ -407,7 +407,7 @@ func TestReusedIdempotencyKeyIsRejected(t *testing.T) {
 	f.wantResult(withIdempotencyKey(put("a", "other"), "id"), kv.StatusOK, false)
 }
 
-func TestScopesAreIsolated(t *testing.T) {
+func TestDifferentClientsCanUseSameIdempotencyKey(t *testing.T) {
 	f := newFixture(t)
 	mine := withIdempotencyKey(put("a", "mine"), "id")
 	mine.ID.Scope[0] = 1
@@ -418,7 +418,7 @@ func TestScopesAreIsolated(t *testing.T) {
 }
 
 // A full table rejects new idempotency keys rather than evicting unexpired ones.
-func TestFullTableRejectsNewIdempotencyKeys(t *testing.T) {
+func TestFullIdempotencyTableRejectsNewKeys(t *testing.T) {
 	const perKey = 16 + 256 // size of a record, excluding its key
 	for name, limit := range map[string]func(*kv.Limits){
 		"entries": func(*kv.Limits) {},
@@ -452,7 +452,7 @@ func TestFullTableRejectsNewIdempotencyKeys(t *testing.T) {
 
 // The space used by expired keys is available immediately, even if there are more of them than an
 // entry normally removes.
-func TestExpiredIdempotencyKeysFreeSpace(t *testing.T) {
+func TestExpiredIdempotencyKeysMakeRoomForNewOnes(t *testing.T) {
 	const numKeys = 5000
 	long := strings.Repeat("k", kv.MaxIdempotencyKeyBytes)
 	f := newFixture(t, func(l *kv.Limits) { l.MaxKeys, l.MaxKeyBytes = 1e6, numKeys*(16+256+4) })
@@ -492,20 +492,20 @@ func TestExpiredIdempotencyKeysAreRemovedIncrementally(t *testing.T) {
 	f.advance(keyWindow)
 	f.wantResult(withIdempotencyKey(put("a", "v"), fmt.Sprint(numKeys-1)), kv.StatusOK, false)
 	if got := f.m.Usage().Keys; got != numKeys-1024 {
-		t.Errorf("%d of %d idempotency keys remain after one entry, want %d", got, numKeys, numKeys-1024)
+		t.Errorf("%d of %d idempotency keys remain after applying one log entry, want %d", got, numKeys, numKeys-1024)
 	}
 
 	for range 3 {
 		f.apply(put("a", "v"))
 	}
 	if got := f.m.Usage().Keys; got != 1 {
-		t.Errorf("%d idempotency keys remain after four entries, want 1", got)
+		t.Errorf("%d idempotency keys remain after applying four log entries, want 1", got)
 	}
 }
 
 // If a write has both a sequence number and an idempotency key, either one is enough to find its
 // result.
-func TestRetryMatchesBySequenceOrKey(t *testing.T) {
+func TestRetryIsRecognizedBySequenceNumberOrIdempotencyKey(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.open(2)
@@ -529,7 +529,7 @@ func TestRetryMatchesBySequenceOrKey(t *testing.T) {
 
 // A result found by idempotency key is also stored under the retry's sequence number, where it
 // outlives the key.
-func TestResultFoundByKeyIsStoredInSession(t *testing.T) {
+func TestSessionRemembersResultAfterIdempotencyKeyExpires(t *testing.T) {
 	f := newFixture(t, func(l *kv.Limits) { l.SessionTimeout = 1e9 })
 	f.open(1)
 	first := f.wantResult(withIdempotencyKey(put("a", "v"), "id"), kv.StatusOK, false)
@@ -538,14 +538,14 @@ func TestResultFoundByKeyIsStoredInSession(t *testing.T) {
 
 	f.advance(keyWindow)
 	if r := f.wantResult(both, kv.StatusOK, true); r.Index != first.Index {
-		t.Errorf("retry after the key expired: got %+v, want the index of the first result %+v", r, first)
+		t.Errorf("retry after the idempotency key expired: got %+v, want the index of the first result %+v", r, first)
 	}
 	f.wantResult(withIdempotencyKey(put("a", "v"), "id"), kv.StatusOK, false)
 }
 
 // If a write is rejected because the key table is full, retries with the same sequence number are
 // rejected too, even once space is available.
-func TestRejectionIsStoredInSession(t *testing.T) {
+func TestRejectedWriteStaysRejectedWhenRetriedInSession(t *testing.T) {
 	f := newFixture(t, func(l *kv.Limits) { l.SessionTimeout, l.MaxKeys = 1e9, 1 })
 	f.open(1)
 	f.wantResult(withIdempotencyKey(put("a", "v"), "id"), kv.StatusOK, false)
@@ -562,7 +562,7 @@ func TestRejectionIsStoredInSession(t *testing.T) {
 
 // A result can be found by idempotency key even if the sequence number is rejected. If the key is
 // unknown, the write is rejected without being executed.
-func TestRejectedSequenceFallsBackToIdempotencyKey(t *testing.T) {
+func TestRetryUsesIdempotencyKeyIfSequenceNumberIsInvalid(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.apply(inSession(put("c", "v"), 1, kv.Slots+5))
@@ -586,7 +586,7 @@ func TestRejectedSequenceFallsBackToIdempotencyKey(t *testing.T) {
 
 // When the table is nearly full, only the client with the most keys is rejected, and only until its
 // keys expire.
-func TestOnlyHeaviestClientExceedsShare(t *testing.T) {
+func TestOnlyClientWithMostIdempotencyKeysIsThrottled(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	limits := kv.DefaultLimits()
@@ -601,7 +601,7 @@ func TestOnlyHeaviestClientExceedsShare(t *testing.T) {
 		for scope, want := range want {
 			newID := id(byte(scope), 100)
 			if got := m.ExceedsShare(&newID); got != want {
-				t.Errorf("%s: ExceedsShare for scope %d = %v, want %v", when, scope, got, want)
+				t.Errorf("%s: whether client %d exceeds its share of idempotency keys: got %v, want %v", when, scope, got, want)
 			}
 		}
 	}

@@ -210,7 +210,7 @@ func TestSameLogProducesSameState(t *testing.T) {
 
 // Run three machines in lockstep. One is left alone, one has a view taken before every entry, and
 // one is restored from a snapshot before every entry.
-func TestViewsAndRestoresDoNotAffectState(t *testing.T) {
+func TestTakingAndRestoringSnapshotsDoesNotChangeState(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(10) {
 		plain, viewed, fresh := new(kv.Machine), new(kv.Machine), new(kv.Machine)
@@ -223,18 +223,18 @@ func TestViewsAndRestoresDoNotAffectState(t *testing.T) {
 
 			for name, m := range map[string]*kv.Machine{"viewed": viewed, "restored": fresh} {
 				if got := applyLog(t, m, entry); !slices.Equal(got, want) {
-					t.Fatalf("seed %d, entry %d: %s machine's results = %+v, want %+v", seed, i, name, got, want)
+					t.Fatalf("seed %d, entry %d: %s state machine's results = %+v, want %+v", seed, i, name, got, want)
 				}
 				if got, want := m.View().Hash(), plain.View().Hash(); got != want {
-					t.Fatalf("seed %d, entry %d: %s machine's hash = %x, want %x", seed, i, name, got, want)
+					t.Fatalf("seed %d, entry %d: %s state machine's hash = %x, want %x", seed, i, name, got, want)
 				}
 			}
 
 			if old.Hash() != before {
-				t.Fatalf("seed %d, entry %d: applying the entry modified an earlier view", seed, i)
+				t.Fatalf("seed %d, entry %d: applying the entry modified an earlier in-memory snapshot", seed, i)
 			}
 			if plain.Usage() != fresh.Usage() {
-				t.Fatalf("seed %d, entry %d: restored machine's usage = %+v, want %+v", seed, i, fresh.Usage(), plain.Usage())
+				t.Fatalf("seed %d, entry %d: restored deduplication table usage = %+v, want %+v", seed, i, fresh.Usage(), plain.Usage())
 			}
 		}
 	}

@@ -7,27 +7,27 @@ import (
 	"testing"
 )
 
-func TestEveryOperationDeclaresItsFormat(t *testing.T) {
+func TestEveryCommandTypeHasValidMinimumFormatVersion(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {
-			t.Errorf("Op(%d).Introduced() = %d, want %d to %d", op, f, formatFirst, FormatNewest)
+			t.Errorf("command type %d requires format version %d, want a version from %d to %d", op, f, formatFirst, FormatNewest)
 		}
 	}
 }
 
 // A binary backup in a development build's format is rejected with instructions.
-func TestDevelopmentFormatsAreRejected(t *testing.T) {
+func TestSnapshotFromPrereleaseBuildIsRejected(t *testing.T) {
 	t.Parallel()
 	snapshot := append([]byte(snapshotMagic), formatFirst-1)
 	_, err := ReadSnapshot(bytes.NewReader(snapshot))
 	if err == nil || !strings.Contains(err.Error(), "backup --format json") {
-		t.Errorf("error = %v, want one that suggests a JSON backup", err)
+		t.Errorf("reading a prerelease snapshot: error = %v, want one that suggests a JSON backup", err)
 	}
 }
 
 // Data written by a newer version must be reported as such, rather than as corrupt.
-func TestNewerVersionsAreRecognised(t *testing.T) {
+func TestDataInNewerFormatFailsWithVersionError(t *testing.T) {
 	t.Parallel()
 	raise := AppendCommand(AppendEntry(nil, 1, 0, 0, 1), &Command{Op: OpFormat, Format: FormatNewest + 1})
 	unknown := append(AppendEntry(nil, 1, 0, 0, 1), byte(opEnd), 1, 2, 3)

@@ -100,6 +100,6 @@ func checkGoldenSnapshot(t *testing.T, format uint64) {
 		t.Errorf("the restored snapshot (%d bytes) differs from the golden file (%d bytes)", len(got), len(want))
 	}
 	if diff := cmp.Diff(m.Usage(), restored.Usage()); diff != "" {
-		t.Errorf("usage after restoring (-want +got):\n%s", diff)
+		t.Errorf("deduplication table usage after restoring (-want +got):\n%s", diff)
 	}
 }

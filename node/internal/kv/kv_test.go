@@ -97,7 +97,7 @@ func TestApplyCopiesKeyAndValue(t *testing.T) {
 	}
 }
 
-func TestViewIsUnaffectedByWrites(t *testing.T) {
+func TestSnapshotIsUnaffectedByLaterWrites(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	for i := range 1000 {
@@ -111,10 +111,10 @@ func TestViewIsUnaffectedByWrites(t *testing.T) {
 	}
 
 	if v.Hash() != before {
-		t.Error("view's hash changed after later writes to the machine")
+		t.Error("writes to the state machine changed the hash of an earlier in-memory snapshot")
 	}
 	if m.View().Hash() == before {
-		t.Error("machine's hash did not change after writes")
+		t.Error("state machine's hash did not change after writes")
 	}
 }
 
@@ -185,7 +185,7 @@ func TestReadSnapshotRejectsCorruption(t *testing.T) {
 		bad[i]++
 		m, err := kv.ReadSnapshot(bytes.NewReader(bad))
 		if err == nil && bytes.Equal(snapshot(t, m), good) {
-			t.Errorf("changing byte %d of %d had no effect, want an error or a different state", i, len(good))
+			t.Errorf("changing snapshot byte %d of %d had no effect, want an error or a different state", i, len(good))
 		}
 	}
 
@@ -203,7 +203,7 @@ func TestReadSnapshotRejectsCorruption(t *testing.T) {
 		t.Errorf("restored %d keys, want 2", got)
 	}
 	if diff := cmp.Diff(populatedMachine().Usage(), restored.Usage()); diff != "" {
-		t.Errorf("restored usage (-want +got):\n%s", diff)
+		t.Errorf("restored deduplication table usage (-want +got):\n%s", diff)
 	}
 }
 
@@ -226,10 +226,10 @@ func FuzzDecodeEntry(f *testing.F) {
 		clone := roundTrip(t, m)
 		want := m.Apply(8, e.Term, &e, nil)
 		if got := clone.Apply(8, e.Term, &e, nil); !reflect.DeepEqual(got, want) {
-			t.Errorf("entry %x: results on the restored machine = %+v, want %+v", data, got, want)
+			t.Errorf("entry %x: results on the restored state machine = %+v, want %+v", data, got, want)
 		}
 		if m.View().Hash() != clone.View().Hash() {
-			t.Errorf("original and restored machines differ after applying entry %x", data)
+			t.Errorf("original and restored state machines differ after applying entry %x", data)
 		}
 
 		if roundTrip(t, m).View().Hash() != m.View().Hash() {

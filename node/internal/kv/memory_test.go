@@ -97,14 +97,14 @@ func TestGetDoesNotAllocate(t *testing.T) {
 }
 
 // Taking a view is O(1), and each write afterwards copies only a few pages.
-func TestViewDoesNotCopyKeys(t *testing.T) {
+func TestTakingSnapshotDoesNotCopyKeys(t *testing.T) {
 	m := new(kv.Machine)
 	// A view allocates itself and its trees. A write copies a page and its two arrays at each
 	// level.
 	const keys, viewAllocs, pageAllocs = 100_000, 16, 12
 	loadKeys(m, keys, func(i int) int { return i })
 	if n := testing.AllocsPerRun(10, func() { m.View() }); n > viewAllocs {
-		t.Errorf("taking a view of %d keys: got %v allocations, want at most %d", keys, n, viewAllocs)
+		t.Errorf("taking an in-memory snapshot of %d keys: got %v allocations, want at most %d", keys, n, viewAllocs)
 	}
 
 	i := 0
@@ -123,10 +123,10 @@ func TestViewDoesNotCopyKeys(t *testing.T) {
 		i++
 	})
 	if withView > baseline+viewAllocs+pageAllocs {
-		t.Errorf("write made %v allocations normally and %v after a view, want at most %d more", baseline, withView, viewAllocs+pageAllocs)
+		t.Errorf("a write made %v allocations normally and %v after a snapshot, want at most %d more", baseline, withView, viewAllocs+pageAllocs)
 	}
 	if got := allocsPerWrite(); got > baseline+pageAllocs {
-		t.Errorf("write after the last view made %v allocations, want at most %v", got, baseline+pageAllocs)
+		t.Errorf("once snapshots stopped, a write made %v allocations, want at most %v", got, baseline+pageAllocs)
 	}
 }
 

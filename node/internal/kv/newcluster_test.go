@@ -8,7 +8,7 @@ import (
 
 // Each cluster's revisions are above those of the one before, however soon it follows and whether it
 // starts empty or from a backup.
-func TestNewClustersContinueRevisions(t *testing.T) {
+func TestRevisionsKeepIncreasingWhenClusterIsRecreated(t *testing.T) {
 	t.Parallel()
 	now := uint64(1.8e15)
 	var last uint64

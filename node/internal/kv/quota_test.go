@@ -20,7 +20,7 @@ func setQuota(maxDataBytes uint64) kv.Command {
 
 // Only writes that grow the data beyond the quota are rejected. This is still true after a
 // snapshot, and when the quota is already exceeded.
-func TestQuotaOnlyRejectsGrowth(t *testing.T) {
+func TestQuotaRejectsOnlyWritesThatAddData(t *testing.T) {
 	f := newFixture(t)
 	f.apply(setQuota(2*overhead + 6))
 	f.wantResult(put("a", "12"), kv.StatusOK, false)
@@ -40,7 +40,7 @@ func TestQuotaOnlyRejectsGrowth(t *testing.T) {
 }
 
 // A retry must never contradict the response to the original write.
-func TestRetriesStayConsistentWhenQuotaChanges(t *testing.T) {
+func TestQuotaChangeDoesNotAlterStoredResultsOfWrites(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	withSequence, keyed := inSession(put("a", "v"), 1, 1), withIdempotencyKey(put("b", "v"), "first")
@@ -69,7 +69,7 @@ func withTTL(c kv.Command, ttl time.Duration) kv.Command {
 	return c
 }
 
-func TestShortLivedKeysCanUseReserve(t *testing.T) {
+func TestKeysWithShortTTLMayExceedQuotaByFixedMargin(t *testing.T) {
 	f := newFixture(t)
 	f.apply(put("job", "v"))
 	f.apply(setQuota(f.m.DataBytes()))
@@ -92,7 +92,7 @@ func TestShortLivedKeysCanUseReserve(t *testing.T) {
 
 // Workers can still drain a queue after the quota is lowered, but the space that they free cannot
 // be reused.
-func TestReserveIsAvailableAfterLoweringQuota(t *testing.T) {
+func TestSmallKeysWithShortTTLStillFitAfterQuotaIsLowered(t *testing.T) {
 	f := newFixture(t)
 	job := strings.Repeat("v", 2*reserve)
 	f.apply(put("job/1", job))
@@ -117,7 +117,7 @@ func TestMemoryLimitCapsIdempotencyKeys(t *testing.T) {
 }
 
 // DataBytes stays accurate across page splits, merges and snapshots.
-func TestDataBytesTracksWrites(t *testing.T) {
+func TestReportedDataSizeReflectsWrites(t *testing.T) {
 	t.Parallel()
 	m, rnd := new(kv.Machine), rand.New(rand.NewPCG(1, 2))
 	sizes := make(map[string]int)
@@ -137,16 +137,16 @@ func TestDataBytesTracksWrites(t *testing.T) {
 		want += uint64(size)
 	}
 	if got := m.DataBytes(); got != want {
-		t.Errorf("DataBytes = %d, want %d", got, want)
+		t.Errorf("reported data size after the writes = %d, want %d", got, want)
 	}
 	if got := roundTrip(t, m).DataBytes(); got != want {
-		t.Errorf("DataBytes after restoring a snapshot = %d, want %d", got, want)
+		t.Errorf("reported data size after restoring a snapshot = %d, want %d", got, want)
 	}
 }
 
 // Whatever the shape of the data, it must use at most 1.3 times as much memory as is counted
 // against the quota. This test measures the heap, so it cannot run in parallel.
-func TestDataBytesApproximatesHeapUsage(t *testing.T) {
+func TestReportedDataSizeApproximatesHeapUsage(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		keys   int
@@ -175,7 +175,7 @@ func TestDataBytesApproximatesHeapUsage(t *testing.T) {
 		ratio := (liveHeapBytes() - before) / float64(m.DataBytes())
 		t.Logf("%s: memory = %.2f times DataBytes", c.name, ratio)
 		if ratio > 1.3 {
-			t.Errorf("%s: memory = %.2f times DataBytes, want at most 1.3", c.name, ratio)
+			t.Errorf("%s: heap usage is %.2f times the reported data size, want at most 1.3", c.name, ratio)
 		}
 		runtime.KeepAlive(m)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // A snapshot is rejected if its stored results are out of order or share a slot.
-func TestReadSnapshotRejectsInvalidResults(t *testing.T) {
+func TestSnapshotWithInvalidSessionDataIsRejected(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	// An encoded result consists of a session ID, sequence number, six small numbers, checksum and

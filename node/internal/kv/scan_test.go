@@ -50,13 +50,13 @@ func TestScan(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			items, next, more := scan(m, c.prefix, c.start, c.limit, c.maxBytes)
 			if got := strings.Join(items, " "); got != c.want {
-				t.Errorf("items = %q, want %q", got, c.want)
+				t.Errorf("scanned items = %q, want %q", got, c.want)
 			}
 			if next != c.next {
-				t.Errorf("next = %q, want %q", next, c.next)
+				t.Errorf("first key of the next page = %q, want %q", next, c.next)
 			}
 			if want := c.next != ""; more != want {
-				t.Errorf("more = %t, want %t", more, want)
+				t.Errorf("whether the scan has more pages: got %t, want %t", more, want)
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func TestPaginatedScanReturnsEveryKeyOnce(t *testing.T) {
 }
 
 // Compare Backward with a sorted slice, using a three-level tree whose pages have common prefixes.
-func TestBackwardReturnsKeysInDescendingOrder(t *testing.T) {
+func TestBackwardScanReturnsKeysInDescendingOrder(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	randomKey := func(maxLen int) (key string) {
@@ -113,7 +113,7 @@ func TestBackwardReturnsKeysInDescendingOrder(t *testing.T) {
 
 	m := new(kv.Machine)
 	for range m.Items().Backward("", "") {
-		t.Error("Backward returned a key from an empty state")
+		t.Error("a backward scan of an empty store returned a key")
 	}
 
 	var all []string

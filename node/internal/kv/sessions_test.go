@@ -56,7 +56,7 @@ func TestSessionsMatchReferenceModel(t *testing.T) {
 }
 
 // A view must not change when sessions are later used, renewed, closed or reopened.
-func TestViewIsUnaffectedBySessionChanges(t *testing.T) {
+func TestSnapshotIsUnaffectedByLaterSessionChanges(t *testing.T) {
 	t.Parallel()
 	var readers sync.WaitGroup
 	defer readers.Wait()
@@ -78,7 +78,7 @@ func TestViewIsUnaffectedBySessionChanges(t *testing.T) {
 		readers.Go(func() {
 			for range 5 {
 				if v.Hash() != before {
-					t.Errorf("round %d: view's hash changed after later commands", round)
+					t.Errorf("round %d: commands changed the hash of an earlier in-memory snapshot", round)
 				}
 			}
 		})
@@ -109,7 +109,7 @@ func machineWithFullSessions(sessions int) *kv.Machine {
 }
 
 // An expired session can be reopened before it has been removed, and starts out empty.
-func TestReopenedExpiredSessionIsEmpty(t *testing.T) {
+func TestExpiredSessionIsEmptyWhenReopened(t *testing.T) {
 	f := newFixture(t)
 	f.fillSessions()
 	f.advance(sessionTimeout)
@@ -152,7 +152,7 @@ func TestSequenceNumberAddsNoAllocations(t *testing.T) {
 
 // Taking a view does not copy any results. Each session's results are copied the next time it is
 // used. This test measures allocations, so it cannot run in parallel.
-func TestViewDoesNotCopyResults(t *testing.T) {
+func TestTakingSnapshotDoesNotCopyStoredResponses(t *testing.T) {
 	const sessions, sessionBytes = 200, kv.Slots * 64
 	m := machineWithFullSessions(sessions)
 
@@ -161,13 +161,13 @@ func TestViewDoesNotCopyResults(t *testing.T) {
 	secondBytes := allocatedBytes(func() { apply(m, inSession(put("k", "v"), 0, 2)) })
 
 	if viewBytes > 4<<10 {
-		t.Errorf("taking a view allocated %d bytes, want at most %d", viewBytes, 4<<10)
+		t.Errorf("taking an in-memory snapshot allocated %d bytes, want at most %d", viewBytes, 4<<10)
 	}
 	if firstBytes > sessionBytes+16<<10 {
-		t.Errorf("first write after a view allocated %d bytes, want at most %d", firstBytes, sessionBytes+16<<10)
+		t.Errorf("after a snapshot, the first write allocated %d bytes, want at most %d", firstBytes, sessionBytes+16<<10)
 	}
 	if secondBytes > 4<<10 {
-		t.Errorf("second write after a view allocated %d bytes, want at most %d", secondBytes, 4<<10)
+		t.Errorf("after a snapshot, the second write allocated %d bytes, want at most %d", secondBytes, 4<<10)
 	}
 	if u := m.Usage(); u.Responses != sessions*kv.Slots {
 		t.Errorf("%d results are stored, want %d", u.Responses, sessions*kv.Slots)
@@ -185,7 +185,7 @@ func allocatedBytes(f func()) uint64 {
 
 // Reporting a response as delivered frees its space, but does not allow the write to be executed
 // again.
-func TestDeliveredResponsesAreFreed(t *testing.T) {
+func TestStoredResponsesAreFreedOnceDelivered(t *testing.T) {
 	f := newFixture(t, func(l *kv.Limits) { l.MaxKeyBytes = 2000 })
 	f.open(1)
 	large := func(seq uint64) kv.Command { return inSession(optimistic(strings.Repeat("r", 1000)), 1, seq) }
@@ -198,7 +198,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	deliver(2, 900) // a stale report must not free a newer response in the same slot
 	f.wantResult(large(3), kv.StatusFull, false)
 	if fill := f.m.FillRatios(); fill.Responses != 1 {
-		t.Errorf("fill ratios = %+v, want Responses to be 1", fill)
+		t.Errorf("deduplication table fill ratios = %+v, want Responses to be 1 (full)", fill)
 	}
 
 	deliver(1)

@@ -48,7 +48,7 @@ func (p *page) checkInvariants(t *testing.T, isRoot bool, from, to string) (dept
 	}
 	for i, r := range p.records {
 		if want := head(r.key(), p.prefixLen); p.heads[i] != want {
-			t.Fatalf("head of %q = %x (prefixLen %d), want %x", r.key(), p.heads[i], p.prefixLen, want)
+			t.Fatalf("cached comparison bytes of key %q = %x (prefixLen %d), want %x", r.key(), p.heads[i], p.prefixLen, want)
 		}
 	}
 
@@ -91,7 +91,7 @@ func (v version) checkContents(t *testing.T, want map[string]string) {
 	t.Helper()
 	if v.root != nil {
 		if _, n := v.root.checkInvariants(t, true, "", ""); n != v.count {
-			t.Fatalf("tree's count = %d, but its pages hold %d keys", v.count, n)
+			t.Fatalf("tree's key count = %d, but its pages hold %d keys", v.count, n)
 		}
 	}
 
@@ -99,16 +99,16 @@ func (v version) checkContents(t *testing.T, want map[string]string) {
 	var got []string
 	v.ascend("", func(r record) bool {
 		if value := string(r.item().Value); value != want[r.key()] {
-			t.Fatalf("ascend: value of %q = %q, want %q", r.key(), value, want[r.key()])
+			t.Fatalf("iterating over the tree: value of %q = %q, want %q", r.key(), value, want[r.key()])
 		}
 		got = append(got, r.key())
 		return true
 	})
 	if v.count != len(want) {
-		t.Fatalf("tree's count = %d, want %d", v.count, len(want))
+		t.Fatalf("tree's key count = %d, want %d", v.count, len(want))
 	}
 	if !slices.Equal(got, keys) {
-		t.Fatalf("keys visited by ascend (-want +got):\n%s", cmp.Diff(keys, got))
+		t.Fatalf("keys visited in ascending order (-want +got):\n%s", cmp.Diff(keys, got))
 	}
 
 	for i := 0; i < len(keys); i += 1 + len(keys)/20 {
@@ -124,7 +124,7 @@ func (v version) checkContents(t *testing.T, want map[string]string) {
 		rest := 0
 		v.ascend(keys[i]+"\x00", func(r record) bool { rest++; return true })
 		if rest != len(keys)-i-1 {
-			t.Fatalf("ascend after key number %d of %d: got %d keys, want %d", i, len(keys), rest, len(keys)-i-1)
+			t.Fatalf("iterating from just after key number %d of %d: got %d keys, want %d", i, len(keys), rest, len(keys)-i-1)
 		}
 	}
 }
@@ -185,7 +185,7 @@ func TestTreeBehavesLikeSortedMap(t *testing.T) {
 				t.Errorf("root has %d records after deleting all keys, want 0", n)
 			}
 			if tr.count != 0 {
-				t.Errorf("count = %d after deleting all keys, want 0", tr.count)
+				t.Errorf("tree's key count = %d after deleting all keys, want 0", tr.count)
 			}
 		})
 	}
@@ -214,7 +214,7 @@ func pickKey(r *rand.Rand, v version) string {
 }
 
 // Ascending inserts should leave pages full, and descending inserts at least half full.
-func TestSequentialInsertsFillPages(t *testing.T) {
+func TestSequentialInsertsPackTreeLeavesTightly(t *testing.T) {
 	t.Parallel()
 	const n = 100 * maxPageRecords
 	for _, c := range []struct {
@@ -255,7 +255,7 @@ func (p *page) leaves() (n int) {
 }
 
 // Separators must be copies of keys, or they would keep deleted values in memory.
-func TestSeparatorsDoNotRetainValues(t *testing.T) {
+func TestInnerTreePagesDoNotKeepValuesInMemory(t *testing.T) {
 	t.Parallel()
 	tr := new(tree)
 	value := make([]byte, 1000)
@@ -265,7 +265,7 @@ func TestSeparatorsDoNotRetainValues(t *testing.T) {
 
 	for _, r := range tr.root.records {
 		if len(r) > 10 {
-			t.Fatalf("separator is %d bytes long, want at most 10", len(r))
+			t.Fatalf("separator key in an inner page is %d bytes long, want at most 10", len(r))
 		}
 	}
 }

@@ -44,10 +44,10 @@ func TestTxnIsAtomic(t *testing.T) {
 	} {
 		f.wantResult(optimistic("", first, c.last), c.want, false)
 		if got := f.m.Summarize(all); got != before {
-			t.Errorf("transaction that failed with %s modified keys: summary = %+v, want %+v", statusNames[c.want], got, before)
+			t.Errorf("transaction failed with %s but still modified keys: summary = %+v, want %+v", statusNames[c.want], got, before)
 		}
 		if _, hasTTL := f.m.NextExpiry(); hasTTL {
-			t.Errorf("transaction that failed with %s left a deadline behind", statusNames[c.want])
+			t.Errorf("transaction failed with %s but still scheduled a key to expire", statusNames[c.want])
 		}
 	}
 
@@ -57,7 +57,7 @@ func TestTxnIsAtomic(t *testing.T) {
 }
 
 // Any change inside a checked range causes a conflict, while changes outside it do not.
-func TestRangeCheckDetectsConflicts(t *testing.T) {
+func TestTransactionDetectsConflictsInKeyRange(t *testing.T) {
 	f := newFixture(t)
 	r := kv.Range{Key: "p/", IsPrefix: true, Start: "p/b", Last: "p/f"}
 	for name, c := range map[string]struct {
@@ -121,7 +121,7 @@ func TestRetriedTxnCommitsOnce(t *testing.T) {
 	f.wantValue("n", "1")
 }
 
-func TestTxnResponseReportsChecksAndResults(t *testing.T) {
+func TestTransactionReportsItsFailedCheckOrItsResults(t *testing.T) {
 	f := newFixture(t)
 	rev := f.apply(put("p/a", "")).Rev
 	c := optimistic("", change(kv.ChangeAdd, "n", "", -7), change(kv.ChangeDeletePrefix, "p/", "", 0))
@@ -130,7 +130,7 @@ func TestTxnResponseReportsChecksAndResults(t *testing.T) {
 	c.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "none"}}, {Range: kv.Range{Key: "p/a"}}}
 	res := f.wantResult(c, kv.StatusPrecondition, false)
 	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.DecodeTxnResponse(res.Response)); diff != "" {
-		t.Errorf("response to a failed check (-want +got):\n%s", diff)
+		t.Errorf("response to a transaction whose check failed (-want +got):\n%s", diff)
 	}
 
 	c.Txn.Checks = nil
@@ -142,7 +142,7 @@ func TestTxnResponseReportsChecksAndResults(t *testing.T) {
 
 // Sessions and idempotency keys have separate budgets for responses, and old responses are
 // eventually freed.
-func TestResponseSpaceIsLimitedAndReclaimed(t *testing.T) {
+func TestMemoryForStoredResponsesIsLimitedAndReclaimed(t *testing.T) {
 	f := newFixture(t, func(l *kv.Limits) { l.MaxKeyBytes = 2500 })
 	f.open(1)
 	large := func() kv.Command { return optimistic(strings.Repeat("x", 2000), change(kv.ChangeAdd, "n", "", 1)) }
@@ -164,7 +164,7 @@ func TestResponseSpaceIsLimitedAndReclaimed(t *testing.T) {
 	f.wantValue("n", "4")
 }
 
-func TestAttemptFromEarlierTermIsRejected(t *testing.T) {
+func TestWriteTaggedWithEarlierTermIsRejected(t *testing.T) {
 	f := newFixture(t)
 	c := put("a", "v")
 	c.Attempt = kv.Attempt{Tag: 7, Term: f.term}
@@ -189,7 +189,7 @@ func TestKeysExpireAtDeadline(t *testing.T) {
 	f.apply(del("deleted"))
 	f.apply(put("deleted", "1"))
 	if it, _ := f.m.Get([]byte("touched")); it.Rev != touched.Rev {
-		t.Errorf("revision after ChangeTouch = %d, want %d", it.Rev, touched.Rev)
+		t.Errorf("key's revision after updating only its TTL = %d, want %d", it.Rev, touched.Rev)
 	}
 
 	f.m = roundTrip(t, f.m)
@@ -219,7 +219,7 @@ func TestKeysExpireAtDeadline(t *testing.T) {
 }
 
 // A key's deadline counts against the quota, but renewing it is never rejected.
-func TestTTLCountsAgainstQuota(t *testing.T) {
+func TestMemoryForTrackingTTLsCountsAgainstQuota(t *testing.T) {
 	f := newFixture(t)
 	c := put("a", "")
 	c.TTL = kv.MaxTTL // too long to use the reserve

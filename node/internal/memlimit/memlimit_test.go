@@ -7,7 +7,7 @@ import (
 	"testing/fstest"
 )
 
-func TestCgroupLimit(t *testing.T) {
+func TestMemoryLimitIsReadFromCgroup(t *testing.T) {
 	for _, tt := range []struct {
 		name, groups string
 		files        map[string]string
@@ -28,14 +28,14 @@ func TestCgroupLimit(t *testing.T) {
 		}
 
 		if got := cgroupLimit(root); got != tt.want {
-			t.Errorf("%s: limit = %d, want %d", tt.name, got, tt.want)
+			t.Errorf("%s: cgroup memory limit = %d, want %d", tt.name, got, tt.want)
 		}
 	}
 }
 
 // Apply must not override an existing runtime memory limit, and must return the same result for a
 // second node in the same process.
-func TestApplyKeepsExistingLimit(t *testing.T) {
+func TestExistingGoMemoryLimitIsNotOverridden(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(math.MaxInt64))
 	t.Setenv("GOMEMLIMIT", "")
 
@@ -61,7 +61,7 @@ func TestApplyKeepsExistingLimit(t *testing.T) {
 		t.Setenv("GOMEMLIMIT", tt.env)
 		debug.SetMemoryLimit(int64(tt.set))
 		if got := Apply(); got != tt.want {
-			t.Errorf("with a limit of %d: Apply = %d, want %d", tt.set, got, tt.want)
+			t.Errorf("with an existing memory limit of %d, Apply() = %d, want %d", tt.set, got, tt.want)
 		}
 		if got := debug.SetMemoryLimit(-1); got != int64(tt.set) {
 			t.Errorf("runtime memory limit = %d, want it unchanged at %d", got, tt.set)

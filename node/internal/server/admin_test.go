@@ -39,10 +39,10 @@ func TestAdminPortRequiresAdminPermission(t *testing.T) {
 			status = rejected.Status
 		}
 		if status != want {
-			t.Errorf("Members: error status = %d (%v), want %d", status, err, want)
+			t.Errorf("listing members: error status = %d (%v), want %d", status, err, want)
 		}
 		if want == 0 && err != nil {
-			t.Errorf("Members with an admin token: %v", err)
+			t.Errorf("listing members with an admin token: %v", err)
 		}
 	}
 
@@ -90,7 +90,7 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 		addr := harness.FreePorts(t, 1)[0]
 		c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
 		if err := admin.NewClient(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
-			t.Errorf("tls=%s: Members over TLS: %v", mode, err)
+			t.Errorf("tls=%s: listing members over TLS: %v", mode, err)
 		}
 		if resp := c.Do("GET", "http://"+addr+"/members", ""); resp.Code() != code {
 			t.Errorf("tls=%s: error code for a plaintext request = %q, want %q", mode, resp.Code(), code)
@@ -99,12 +99,12 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 		c.Do("GET", "/kv/a", "")
 		warnings := fmt.Sprint(c.Node.Status().Warnings)
 		if got, want := strings.Contains(warnings, "since startup: 1); update"), mode == certs.Both; got != want {
-			t.Errorf("tls=%s: warned about one plaintext connection = %v, want %v; warnings: %s", mode, got, want, warnings)
+			t.Errorf("tls=%s: whether the node warned about one plaintext connection: got %v, want %v; warnings: %s", mode, got, want, warnings)
 		}
 
 		err := admin.NewClient(addr, nil).Members(t.Context(), nil)
 		if want := addr + " requires TLS; add --certs"; mode == certs.On && !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("Members without TLS = %v, want %q", err, want)
+			t.Errorf("listing members without TLS: error = %v, want %q", err, want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // When the hash of a changing state is requested repeatedly, a recent result should be reused
 // instead of hashing every time.
-func TestStateHashIsRateLimited(t *testing.T) {
+func TestStateHashIsNotRecomputedForEveryRequest(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	for i := range 8 {
@@ -26,6 +26,6 @@ func TestStateHashIsRateLimited(t *testing.T) {
 	}
 
 	if len(hashes) == requests {
-		t.Errorf("got a different hash for all %d requests, want some to be cached", requests)
+		t.Errorf("got a different state hash for all %d requests, want some to be cached", requests)
 	}
 }

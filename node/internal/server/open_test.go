@@ -19,7 +19,7 @@ import (
 )
 
 // If a port is already in use, Open must fail and release the data directory and any other ports.
-func TestOpenCleansUpIfPortIsInUse(t *testing.T) {
+func TestServerCleansUpIfItsPortIsInUse(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -47,7 +47,7 @@ func TestOpenCleansUpIfPortIsInUse(t *testing.T) {
 
 // To protect against DNS rebinding, the API and health ports reject hosts that are not listed in
 // allowed-hosts.
-func TestDisallowedHostIsRejected(t *testing.T) {
+func TestDisallowedHostHeaderIsRejected(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
@@ -63,7 +63,7 @@ func TestDisallowedHostIsRejected(t *testing.T) {
 	for _, path := range []string{"/kv/a?consistency=eventual", c.Health("/livez")} {
 		for host, rejected := range map[string]bool{"localhost": false, "n1.test": false, "evil.example": true} {
 			if resp := c.Do("GET", path, "", "Host: "+host); (resp.Status == 403) != rejected {
-				t.Errorf("GET %s with Host %s = %d %s, want forbidden = %v", path, host, resp.Status, resp.Body, rejected)
+				t.Errorf("GET %s with Host %s returned %d %s (should be 403: %v)", path, host, resp.Status, resp.Body, rejected)
 			}
 		}
 	}
@@ -102,7 +102,7 @@ func TestWarnsAboutExposedPortsWithoutTLS(t *testing.T) {
 		for source, text := range outputs {
 			warned := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning")
 			if warned != tt.wantWarning {
-				t.Errorf("%+v: %s warns about exposed ports = %v, want %v:\n%s", tt, source, warned, tt.wantWarning, text)
+				t.Errorf("%+v: whether the %s warns about exposed ports: got %v, want %v:\n%s", tt, source, warned, tt.wantWarning, text)
 			}
 		}
 

@@ -25,7 +25,7 @@ func TestAwaitWakesOnAnySignal(t *testing.T) {
 			t.Error("wait timed out even though the condition became true")
 		}
 		if elapsed := time.Since(start); elapsed != 2*time.Second {
-			t.Errorf("wait took %v, want 2s", elapsed)
+			t.Errorf("waiting for the condition took %v, want 2s", elapsed)
 		}
 
 		if AwaitTimeout(t.Context(), time.Minute, func() bool { return false }, &first) {

@@ -53,7 +53,7 @@ func TestFailedTaskRestartsAfterOneSecond(t *testing.T) {
 			t.Errorf("task start times (-want +got):\n%s", diff)
 		}
 		if got := failureCount(t, g); got != 3 {
-			t.Errorf("failure count = %v, want 3", got)
+			t.Errorf("number of task failures = %v, want 3", got)
 		}
 		if got := logs.Len(); got != 3 {
 			t.Errorf("logged %d errors, want 3", got)
@@ -61,7 +61,7 @@ func TestFailedTaskRestartsAfterOneSecond(t *testing.T) {
 	})
 }
 
-func TestStopWaitsForTasksUpToTimeout(t *testing.T) {
+func TestShutdownWaitsForTasksUntilTimeout(t *testing.T) {
 	for name, tt := range map[string]struct {
 		duration, failAfter, want time.Duration
 	}{
@@ -102,7 +102,7 @@ func TestStopWaitsForTasksUpToTimeout(t *testing.T) {
 
 // Requests can keep starting tasks throughout shutdown. All of them must run to completion, without
 // delaying the drain.
-func TestTasksStartedDuringShutdownComplete(t *testing.T) {
+func TestTasksFinishEvenIfStartedDuringShutdown(t *testing.T) {
 	for name, firstDuration := range map[string]time.Duration{"short task": time.Second, "hung task": time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
 			g := tasks.NewGroup(t.Context(), zap.NewNop())

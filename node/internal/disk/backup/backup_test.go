@@ -34,7 +34,7 @@ func visibleItem(m *kv.Machine, key string) kv.Item {
 }
 
 // Both backup formats must preserve every field of an item that clients can read.
-func TestBothFormatsPreserveAllItemFields(t *testing.T) {
+func TestBinaryAndJSONBackupsPreserveValuesAndMetadata(t *testing.T) {
 	t.Parallel()
 
 	original := new(kv.Machine)
@@ -82,7 +82,7 @@ func TestBothFormatsPreserveAllItemFields(t *testing.T) {
 			}
 		}
 		if remaining, _ := restored.NextExpiry(); time.Duration(remaining) != 1500*time.Microsecond {
-			t.Errorf("%s: the next key expires in %v, want 1.5ms", format, time.Duration(remaining))
+			t.Errorf("%s: shortest remaining TTL after the restore = %v, want 1.5ms", format, time.Duration(remaining))
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestETagsKeepIncreasingAfterRestore(t *testing.T) {
 // The error for an edited backup should tell the user to correct the header, not delete it. Without
 // the header's lineage, the restored cluster would not fence the old nodes and balancers would not
 // switch to it.
-func TestSuggestedFixForEditedBackupPreservesLineage(t *testing.T) {
+func TestErrorForEditedBackupSaysHowToCorrectHeader(t *testing.T) {
 	t.Parallel()
 	const edited = `{"dengine_backup":1,"keys":2,"lineage":[{"cluster":"c"}]}` + "\n" + `{"key":"a","value":"1"}`
 	const advice = `set "keys" to 1 in that line`
@@ -119,11 +119,11 @@ func TestSuggestedFixForEditedBackupPreservesLineage(t *testing.T) {
 		t.Fatalf("reading the corrected backup: %v", err)
 	}
 	if len(info.Lineage) != 1 {
-		t.Errorf("lineage = %v, want only cluster c", info.Lineage)
+		t.Errorf("source clusters listed in the corrected backup = %v, want only cluster c", info.Lineage)
 	}
 }
 
-func TestUnrelatedFileIsNotReportedAsVersionMismatch(t *testing.T) {
+func TestNonBackupFileIsNotReportedAsVersionMismatch(t *testing.T) {
 	t.Parallel()
 	for input, want := range map[string]string{
 		`[{"key":"a","flags":0,"value":"MQ=="}]`: "one JSON object per line", // a Consul export

@@ -8,7 +8,7 @@ import (
 
 // A data directory contains all the keys, so only its owner should be able to read it. This also
 // applies to directories created by "dengine-node restore".
-func TestDirectoryIsReadableOnlyByOwner(t *testing.T) {
+func TestDataDirectoryIsReadableOnlyByOwner(t *testing.T) {
 	t.Parallel()
 	d, err := Lock(filepath.Join(t.TempDir(), "n1"))
 	if err != nil {
@@ -21,6 +21,6 @@ func TestDirectoryIsReadableOnlyByOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	if mode := info.Mode().Perm(); mode != 0o700 {
-		t.Errorf("directory mode = %o, want 700", mode)
+		t.Errorf("data directory mode = %o, want 700", mode)
 	}
 }

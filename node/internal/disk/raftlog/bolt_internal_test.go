@@ -59,7 +59,7 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 
 // ReserveBytes must cover an append and the following compaction, no matter where the leaf
 // boundaries fall.
-func TestBoltReserveCoversAppendAndCompaction(t *testing.T) {
+func TestBoltReservesEnoughDiskSpaceToAppendAndCompact(t *testing.T) {
 	const entry = 64 << 10
 	disks := harness.NewSmallDisks(t)
 	dir := t.TempDir()
@@ -94,7 +94,7 @@ func TestBoltReserveCoversAppendAndCompaction(t *testing.T) {
 
 // A power failure during the first startup can leave raft.db partially written. A new node should
 // recreate the file, but a node that has already joined must treat it as damaged.
-func TestTornBoltFileIsRecreatedOnlyBeforeJoining(t *testing.T) {
+func TestOnlyNewNodeRecreatesHalfWrittenBoltFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "raft.db")
 	db, err := bbolt.Open(path, 0o600, boltOptions())
@@ -109,10 +109,10 @@ func TestTornBoltFileIsRecreatedOnlyBeforeJoining(t *testing.T) {
 		for _, torn := range [][]byte{zeroed, intact[:lost*page]} {
 			must(t, os.WriteFile(path, torn, 0o600))
 			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil {
-				t.Fatalf("page %d missing: openBolt succeeded on a joined node, want an error", lost)
+				t.Fatalf("page %d missing: openBolt succeeded on an existing cluster member, want an error", lost)
 			}
 			if !bytes.Equal(readFile(t, path), torn) {
-				t.Fatalf("page %d missing: openBolt modified the damaged file on a joined node", lost)
+				t.Fatalf("page %d missing: openBolt modified an existing cluster member's damaged file", lost)
 			}
 
 			b, err := openBolt(path, false, hclog.NewNullLogger())

@@ -24,7 +24,7 @@ func (b hookedBackend) DeleteRange(lo, hi uint64) error {
 
 // The end marker should point to the last entry after every append. It must never point past the
 // end of the log, even if the node is killed while deleting entries.
-func TestEndMarkerTracksLastEntry(t *testing.T) {
+func TestEndOfLogMarkerPointsToLastEntry(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
 		t.Run(kind, func(t *testing.T) {
@@ -60,7 +60,7 @@ func TestEndMarkerTracksLastEntry(t *testing.T) {
 					t.Fatalf("LastIndex: %v", err)
 				}
 				if end := readEnd(); hi >= last && end.index >= lo {
-					t.Errorf("end marker = %+v while truncating entries %d to %d, want it rewound first", end, lo, hi)
+					t.Errorf("end-of-log marker = %+v while deleting entries %d to %d, want it moved before those entries first", end, lo, hi)
 				}
 			}}
 
@@ -81,7 +81,7 @@ func TestEndMarkerTracksLastEntry(t *testing.T) {
 					t.Errorf("step %d: %v", i, err)
 				}
 				if got := readEnd(); got != step.want {
-					t.Errorf("step %d: end marker = %+v, want %+v", i, got, step.want)
+					t.Errorf("step %d: end-of-log marker = %+v, want %+v", i, got, step.want)
 				}
 			}
 
@@ -94,7 +94,7 @@ func TestEndMarkerTracksLastEntry(t *testing.T) {
 
 // The end marker's format must not change, or files written by earlier versions would become
 // unreadable.
-func TestEndMarkerFormatIsStable(t *testing.T) {
+func TestEndOfLogMarkerHasStableFormat(t *testing.T) {
 	t.Parallel()
 	for e, want := range map[entryID]string{
 		{}:                               "00000000000000000000 00000000000000000000 ",

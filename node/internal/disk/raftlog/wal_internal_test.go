@@ -58,7 +58,7 @@ func globFiles(t *testing.T, dir, pattern string) []string {
 
 // Neither DeleteRange nor later appends should wait for segment files to be deleted. Any leftover
 // files are cleaned up at the next startup.
-func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
+func TestWALSegmentsAreRemovedInTheBackground(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")
 	store := openTestWAL(t, dir)
@@ -109,7 +109,7 @@ func TestCompactedSegmentsAreEventuallyRemoved(t *testing.T) {
 
 // A walRemover shrinks files one chunk at a time. Once closed, it should stop after the current
 // chunk.
-func TestClosedRemoverStopsAfterCurrentChunk(t *testing.T) {
+func TestSegmentRemovalStopsAfterCurrentChunkOnClose(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	r, err := newWALRemover(dir)
@@ -128,6 +128,6 @@ func TestClosedRemoverStopsAfterCurrentChunk(t *testing.T) {
 	info, err := os.Stat(path)
 	must(t, err)
 	if want := int64(size - disk.ShrinkBytes); info.Size() != want {
-		t.Errorf("file size = %d, want %d (one chunk removed)", info.Size(), want)
+		t.Errorf("segment size after an interrupted removal = %d, want %d (one chunk removed)", info.Size(), want)
 	}
 }

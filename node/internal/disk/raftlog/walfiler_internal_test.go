@@ -116,7 +116,7 @@ func TestWALReaderReturnsEntriesAsWritten(t *testing.T) {
 		}
 	}
 	if got := reads.Load(); got > large {
-		t.Errorf("%d reads fell back to raft-wal, want at most %d (one per large entry)", got, large)
+		t.Errorf("%d reads fell back to the raft-wal library's reader, want at most %d (one per large entry)", got, large)
 	}
 	if got := len(globFiles(t, dir, "*.wal")); got < 4 {
 		t.Errorf("log has %d segments, want at least 4", got)

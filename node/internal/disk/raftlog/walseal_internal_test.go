@@ -65,7 +65,7 @@ func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 // After a conflicting suffix is truncated, the remaining entries must survive a restart. In
 // raft-wal v0.4.0, the truncated segment became entirely unreadable and raft panicked (raft-wal
 // issue 31).
-func TestLogSurvivesAConflictAndARestart(t *testing.T) {
+func TestLogSurvivesRestartAfterSuffixIsTruncated(t *testing.T) {
 	t.Parallel()
 	for _, removed := range []uint64{1, 20, 60, 200} { // within one segment and across several
 		dir := t.TempDir()
@@ -100,7 +100,7 @@ func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 
 // The node can be killed, or the disk can fill up, between sealing a segment and recording the
 // seal. The log must still accept new entries after a restart.
-func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
+func TestLogRecoversFromFailureWhileSealingSegment(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, meta := openSmallWAL(t, dir)

@@ -128,7 +128,7 @@ func TestDeleteRangeErasesTornAppend(t *testing.T) {
 
 // Opening the log must not erase an apparently torn append, since the caller may later find that it
 // is really corruption.
-func TestOpenDoesNotEraseTornAppend(t *testing.T) {
+func TestOpeningLogDoesNotEraseTornAppend(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{2000, 5000} {
 		dir := t.TempDir()
@@ -147,7 +147,7 @@ func TestOpenDoesNotEraseTornAppend(t *testing.T) {
 }
 
 // Older builds appended to a segment without first erasing the leftovers of a torn append.
-func TestLeftoversFromOlderBuildsAreIgnored(t *testing.T) {
+func TestLogIgnoresTornAppendLeftByOlderBuild(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	w, _ := openSmallWAL(t, dir)
@@ -182,6 +182,6 @@ func TestDamagedAppendDoesNotHideLaterEntries(t *testing.T) {
 	must(t, os.WriteFile(segment, bytes.Replace(readFile(t, segment), []byte("entry 2"), []byte("entry X"), 1), 0o600))
 
 	if last, err := openTestWAL(t, dir).LastIndex(); err != nil || last != 3 {
-		t.Errorf("LastIndex() = %d, %v; want 3, nil", last, err)
+		t.Errorf("with entry 2 of 3 damaged, LastIndex() = %d, %v; want 3, nil", last, err)
 	}
 }

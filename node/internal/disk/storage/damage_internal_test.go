@@ -224,7 +224,7 @@ func TestLogDamageIsDetectedOrHarmless(t *testing.T) {
 // It is fine for the log to lose entries that the snapshot covers. If that leaves it unreadable,
 // though, startup must fail with ErrDamaged rather than with a raft error that does not identify
 // the file.
-func TestTruncatedLogCoveredBySnapshotOpensOrReportsDamage(t *testing.T) {
+func TestTruncatedLogFileEitherOpensOrIsReportedAsDamaged(t *testing.T) {
 	t.Parallel()
 	for _, kind := range logStores {
 		dir := t.TempDir()
@@ -260,7 +260,7 @@ func TestTruncatedLogCoveredBySnapshotOpensOrReportsDamage(t *testing.T) {
 
 // A power failure can leave log.end out of date. The next startup must update it, so that later
 // damage to the last entries is reported instead of being erased as a torn append.
-func TestDamageIsDetectedAfterPowerFailure(t *testing.T) {
+func TestLogDamageIsDetectedAfterPowerFailure(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
 	s := openTestStore(t, path, "wal")
@@ -284,6 +284,6 @@ func TestDamageIsDetectedAfterPowerFailure(t *testing.T) {
 	}
 
 	if got, err := readStore("wal", path, 0); !errors.Is(err, datadir.ErrDamaged) {
-		t.Errorf("startup read %d entries with error %v, want ErrDamaged", len(got.logs), err)
+		t.Errorf("startup with a damaged log read %d entries and returned error %v, want ErrDamaged", len(got.logs), err)
 	}
 }

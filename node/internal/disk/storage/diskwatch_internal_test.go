@@ -11,7 +11,7 @@ import (
 
 // DiskWatch should report a write as stuck once it exceeds the adaptive limit, and keep statistics
 // on recent writes.
-func TestDiskWatchDetectsStuckWrites(t *testing.T) {
+func TestStuckDiskWritesAreDetected(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var recovered []string // calls to onRecovered
@@ -21,10 +21,10 @@ func TestDiskWatchDetectsStuckWrites(t *testing.T) {
 			_ = w.Do("slow", func() error {
 				time.Sleep(took)
 				if err := w.Check(); errors.Is(err, ErrDiskStuck) != wantStuck {
-					t.Errorf("%v into a write: Check = %v, want ErrDiskStuck: %v", took, err, wantStuck)
+					t.Errorf("after a disk write had run for %v, Check() = %v (should be ErrDiskStuck: %v)", took, err, wantStuck)
 				}
 				if got := w.StuckFor(); wantStuck && got != took {
-					t.Errorf("StuckFor = %v, want %v", got, took)
+					t.Errorf("reported duration of the stuck disk write = %v, want %v", got, took)
 				}
 				return nil
 			})
@@ -35,7 +35,7 @@ func TestDiskWatchDetectsStuckWrites(t *testing.T) {
 			t.Errorf("Check after the stuck write finished = %v, want nil", err)
 		}
 		if got := w.Stalls(); got != 1 {
-			t.Errorf("Stalls = %d, want 1", got)
+			t.Errorf("stall count after one stuck disk write = %d, want 1", got)
 		}
 		if diff := cmp.Diff([]string{"slow 1.5s"}, recovered); diff != "" {
 			t.Errorf("onRecovered calls mismatch (-want +got):\n%s", diff)
@@ -58,21 +58,21 @@ func TestDiskWatchDetectsStuckWrites(t *testing.T) {
 		}
 		_ = w.Do("quick", func() error { time.Sleep(time.Second / 2); return nil })
 		if median, longest := w.Recent(); median != time.Millisecond || longest != time.Second/2 {
-			t.Errorf("Recent() = %v, %v; want 1ms, 500ms", median, longest)
+			t.Errorf("median and maximum latency of recent writes = %v, %v; want 1ms, 500ms", median, longest)
 		}
 
 		if slowest := w.SlowestInTerm(); slowest != time.Minute {
-			t.Errorf("SlowestInTerm = %v, want 1m0s", slowest)
+			t.Errorf("slowest disk write in the term = %v, want 1m0s", slowest)
 		}
 		w.BeginTerm()
 		_ = w.Do("quick", func() error { time.Sleep(time.Millisecond); return nil })
 		if slowest := w.SlowestInTerm(); slowest != time.Millisecond {
-			t.Errorf("SlowestInTerm after BeginTerm = %v, want 1ms", slowest)
+			t.Errorf("slowest disk write after a new term started = %v, want 1ms", slowest)
 		}
 
 		time.Sleep(recentAge)
 		if median, longest := w.Recent(); median+longest != 0 {
-			t.Errorf("Recent() after all writes have aged out = %v, %v; want 0, 0", median, longest)
+			t.Errorf("median and maximum latency with no recent writes = %v, %v; want 0, 0", median, longest)
 		}
 	})
 }

@@ -124,7 +124,7 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 }
 
 // Failing to write either a log entry or the term must stop the node.
-func TestFailedWriteStopsNode(t *testing.T) {
+func TestFailedDiskWriteStopsNode(t *testing.T) {
 	t.Parallel()
 	var cause error
 	s := openTestStore(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
@@ -136,7 +136,7 @@ func TestFailedWriteStopsNode(t *testing.T) {
 		t.Error("StoreLogs succeeded on a closed log, want an error")
 	}
 	if want := "append to the log"; !strings.Contains(fmt.Sprint(cause), want) {
-		t.Errorf("OnFailure error = %v, want it to contain %q", cause, want)
+		t.Errorf("error passed to OnFailure = %v, want it to contain %q", cause, want)
 	}
 
 	cause = nil
@@ -144,14 +144,14 @@ func TestFailedWriteStopsNode(t *testing.T) {
 		t.Error("SetUint64 succeeded on a closed log, want an error")
 	}
 	if cause == nil {
-		t.Error("OnFailure was not called after a failed term write")
+		t.Error("OnFailure was not called after saving the term failed")
 	}
 }
 
 // raft sets the term again when a candidate hears from the leader, but each term should only be
 // written once per process. The term found at startup still needs that one write, since the
 // previous process may have exited before syncing it.
-func TestTermIsWrittenOnce(t *testing.T) {
+func TestSettingSameTermTwiceWritesToDiskOnce(t *testing.T) {
 	t.Parallel()
 	writes := 0
 	s := openTestStore(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.BeforeWrite = func() error { writes++; return nil } })
@@ -174,7 +174,7 @@ func TestTermIsWrittenOnce(t *testing.T) {
 
 // Reading a damaged entry should stop the node with an error that identifies the entry, rather than
 // make raft panic.
-func TestUnreadableEntryStopsNode(t *testing.T) {
+func TestUnreadableLogEntryStopsNode(t *testing.T) {
 	t.Parallel()
 	var cause error
 	path := t.TempDir()
@@ -206,13 +206,13 @@ func TestUnreadableEntryStopsNode(t *testing.T) {
 	<-done
 
 	if returned {
-		t.Error("GetLog returned for a damaged entry, want it to exit the goroutine")
+		t.Error("GetLog of a damaged entry returned normally, want it to terminate the calling goroutine")
 	}
 	if !errors.Is(cause, datadir.ErrDamaged) {
-		t.Errorf("OnFailure error = %v, want ErrDamaged", cause)
+		t.Errorf("error passed to OnFailure = %v, want ErrDamaged", cause)
 	}
 	if want := filepath.Join(path, "raft.db") + ": log entry 2"; !strings.Contains(fmt.Sprint(cause), want) {
-		t.Errorf("OnFailure error = %v, want it to contain %q", cause, want)
+		t.Errorf("error passed to OnFailure = %v, want it to contain %q", cause, want)
 	}
 }
 
@@ -261,7 +261,7 @@ func TestStartupRejectsUndecodableMemberList(t *testing.T) {
 
 // GetLog should block rather than get too far ahead of a busy state machine, but must never wait
 // for an idle one.
-func TestGetLogWaitsForTheStateMachine(t *testing.T) {
+func TestGetLogBlocksWhileStateMachineIsFarBehind(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
 	var changed syncs.Signal
@@ -320,7 +320,7 @@ func TestEmptyLogRejectsEntriesOlderThanSnapshot(t *testing.T) {
 }
 
 // If a local snapshot finishes after the log has been emptied, raft compacts starting at index 0.
-func TestCompactingEmptyLogTerminates(t *testing.T) {
+func TestCompactingEmptyLogDoesNotHang(t *testing.T) {
 	t.Parallel()
 	for _, kind := range logStores {
 		writes := 0
@@ -342,7 +342,7 @@ func TestCompactingEmptyLogTerminates(t *testing.T) {
 
 // On a full disk, writes are held until an overdue snapshot is taken. It would deadlock if the
 // snapshot in turn waited for an index that can only be reached by more writes.
-func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
+func TestSnapshotDoesNotWaitForReplayOfDeletedLogEntries(t *testing.T) {
 	t.Parallel()
 	const lastAtStart = 10
 	s := openTestStore(t, t.TempDir(), logStores[0])
@@ -352,13 +352,13 @@ func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
 
 	s.snapshotOverdue.Store(true)
 	if !s.isReplaying(6, lastAtStart) {
-		t.Error("isReplaying = false with entries 7 to 10 unapplied, want true")
+		t.Error("log replay is reported as finished although entries 7 to 10 are unapplied")
 	}
 
 	if err := s.DeleteRange(7, lastAtStart); err != nil {
 		t.Fatal(err)
 	}
 	if s.isReplaying(6, lastAtStart) {
-		t.Error("isReplaying = true after the unapplied entries were deleted, want false")
+		t.Error("log replay is reported as unfinished although the unapplied entries were deleted")
 	}
 }

@@ -49,14 +49,14 @@ func TestLargeSnapshotIsFlushedInChunks(t *testing.T) {
 
 		err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size)))
 		if flushed := errors.Is(err, os.ErrNotExist); flushed != wantFlush {
-			t.Errorf("%d-byte snapshot: flushed = %v, want %v (error: %v)", size, flushed, wantFlush, err)
+			t.Errorf("%d-byte snapshot: whether it was flushed while being written: got %v, want %v (error: %v)", size, flushed, wantFlush, err)
 		}
 	}
 }
 
 // Abandon should abort an in-progress snapshot without waiting out its pauses, and Cancel should
 // then delete its files.
-func TestAbandonAbortsSnapshot(t *testing.T) {
+func TestAbandonedSnapshotRejectsWritesAndLeavesNoFiles(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
 	s := sink.(*snapshotSink)
@@ -69,7 +69,7 @@ func TestAbandonAbortsSnapshot(t *testing.T) {
 	store.Abandon()
 	s.pause(time.Hour)
 	if _, err := w.Write([]byte("more")); !errors.Is(err, errSnapshotStopped) {
-		t.Errorf("Write after Abandon returned %v, want %v", err, errSnapshotStopped)
+		t.Errorf("writing to an abandoned snapshot returned %v, want %v", err, errSnapshotStopped)
 	}
 
 	if err := sink.Cancel(); err != nil {
@@ -81,7 +81,7 @@ func TestAbandonAbortsSnapshot(t *testing.T) {
 // If the leader sends a newer snapshot while we are writing our own, closing the older one must
 // fail. This applies even if it has been closed once already, because raft only records a snapshot
 // as its latest after the second Close.
-func TestClosingSupersededSnapshotFails(t *testing.T) {
+func TestClosingSnapshotFailsIfNewerOneExists(t *testing.T) {
 	t.Parallel()
 	for name, closedBefore := range map[string]bool{"still open": false, "already closed once": true} {
 		t.Run(name, func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestClosingSupersededSnapshotFails(t *testing.T) {
 
 // A new snapshot must replace the previous one even if corrupt metadata makes the previous one
 // appear to have a later term.
-func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
+func TestNewSnapshotReplacesOldOneWithDamagedMetadata(t *testing.T) {
 	t.Parallel()
 	store, first := openSink(t)
 	meta := filepath.Join(store.path, first.ID(), snapshotMeta)
@@ -138,7 +138,7 @@ func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 
 // If the node is killed just before a snapshot is replaced, a hard link to its state file is left
 // behind. The next startup should remove the link but keep the snapshot.
-func TestStartupRemovesLeftoverSnapshotLink(t *testing.T) {
+func TestStartupRemovesLeftoverHardLinkToSnapshot(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
 	link := filepath.Join(store.path, previousState)
@@ -161,7 +161,7 @@ func TestStartupRemovesLeftoverSnapshotLink(t *testing.T) {
 
 // If a local snapshot finishes just as a newer one arrives from the leader, the leader's must win.
 // Otherwise the node would find its snapshot files missing and stop.
-func TestNewerSnapshotWinsConcurrentClose(t *testing.T) {
+func TestNewerSnapshotIsKeptWhenTwoFinishAtOnce(t *testing.T) {
 	t.Parallel()
 	for range 20 {
 		store, sink := openSink(t)

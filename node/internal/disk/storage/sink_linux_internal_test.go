@@ -53,7 +53,7 @@ func TestPreviousSnapshotIsFreedIncrementally(t *testing.T) {
 			info, err := watcher.Stat()
 			must(t, err)
 			if intact, want := info.Size() > int64(len(state)), scenario != "not in use"; intact != want {
-				t.Errorf("previous snapshot intact = %v, want %v (file is %d bytes, state was %d)",
+				t.Errorf("whether the previous snapshot's file was left intact: got %v, want %v (file is %d bytes, state was %d)",
 					intact, want, info.Size(), len(state))
 			}
 			wantNoFiles(t, store, "*"+partialSuffix)

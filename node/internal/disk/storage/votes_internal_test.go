@@ -48,7 +48,7 @@ func (f *failingVoteDisk) SetUint64(k []byte, v uint64) error {
 // raft stores a vote in two steps. A failure between them must not make it look as if the node
 // voted for its previous candidate in the new term. After a restart, the node would grant that vote
 // again even if the candidate were missing acknowledged entries.
-func TestHalfWrittenVoteIsNotGrantedToPreviousCandidate(t *testing.T) {
+func TestHalfSavedVoteDoesNotGoToCandidateOfEarlierTerm(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		kind     string
@@ -113,7 +113,7 @@ func TestHalfWrittenVoteIsNotGrantedToPreviousCandidate(t *testing.T) {
 
 			run(s, func(tr *raft.InmemTransport) {
 				if !requestVote(tr, "b", 2, 2) {
-					t.Fatal("b was denied the vote in term 2, want it granted")
+					t.Fatal("candidate b was denied the vote in term 2, want it granted")
 				}
 			})
 
@@ -125,7 +125,7 @@ func TestHalfWrittenVoteIsNotGrantedToPreviousCandidate(t *testing.T) {
 			_ = errors.Join(s.Close(), s.cfg.Dir.Close())
 			run(open(), func(tr *raft.InmemTransport) {
 				if requestVote(tr, "b", 3, 1) {
-					t.Error("b was granted the vote in term 3 despite missing an acknowledged entry")
+					t.Error("candidate b was granted the vote in term 3 despite missing an acknowledged entry")
 				}
 				if granted && !requestVote(tr, "a", 3, 2) {
 					t.Error("the vote for node a in term 3 was granted before the restart but denied after it")

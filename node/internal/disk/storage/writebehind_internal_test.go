@@ -9,7 +9,7 @@ import (
 
 // Entries added during a write should be batched into the next one. Until they are on disk, get
 // returns them and await blocks. Nothing more is written after a failure.
-func TestWriteBehindBatchesEntriesAndStopsOnFailure(t *testing.T) {
+func TestBackgroundLogWritesAreBatchedAndStopOnFailure(t *testing.T) {
 	t.Parallel()
 	var b writeBehind
 	results, writes := make(chan error), make(chan int, 8)
@@ -31,50 +31,50 @@ func TestWriteBehindBatchesEntriesAndStopsOnFailure(t *testing.T) {
 
 	add(5)
 	if n := <-writes; n != 1 {
-		t.Fatalf("the first write has %d entries, want 1", n)
+		t.Fatalf("the first disk write has %d entries, want 1", n)
 	}
 	add(6)
 	add(7)
 	for index, queued := range map[uint64]bool{4: false, 5: true, 6: true, 7: true, 8: false} {
 		got := b.get(index)
 		if (got != nil) != queued {
-			t.Errorf("get(%d) found an entry = %v, want %v", index, got != nil, queued)
+			t.Errorf("whether entry %d is in the write queue: got %v, want %v", index, got != nil, queued)
 		}
 		if got != nil && got.Index != index {
-			t.Errorf("get(%d) returned entry %d", index, got.Index)
+			t.Errorf("looking up queued entry %d returned entry %d", index, got.Index)
 		}
 	}
 	if first, last := b.bounds(); first != 5 || last != 7 {
-		t.Errorf("bounds() = %d, %d; want 5, 7", first, last)
+		t.Errorf("first and last index in the write queue = %d, %d; want 5, 7", first, last)
 	}
 	if err := <-await(4); err != nil {
-		t.Errorf("await for an entry on disk returned %v, want nil", err)
+		t.Errorf("waiting for an entry that is already on disk returned %v, want nil", err)
 	}
 
 	five, seven := await(5), await(7)
 	results <- nil
 	if err := <-five; err != nil {
-		t.Errorf("await(5) after the first write returned %v, want nil", err)
+		t.Errorf("waiting for entry 5 after the first write returned %v, want nil", err)
 	}
 	if n := <-writes; n != 2 {
-		t.Errorf("the second write has %d entries, want 2", n)
+		t.Errorf("the second disk write has %d entries, want 2", n)
 	}
 	select {
 	case err := <-seven:
-		t.Errorf("await(7) returned %v before entry 7 was on disk", err)
+		t.Errorf("waiting for entry 7 returned %v before it was on disk", err)
 	default:
 	}
 
 	errBroken := errors.New("broken")
 	results <- errBroken
 	if err := <-seven; !errors.Is(err, errBroken) {
-		t.Errorf("await(7) after the failed write returned %v, want %v", err, errBroken)
+		t.Errorf("after a disk write failed, waiting for entry 7 returned %v, want %v", err, errBroken)
 	}
 	if err := b.add([]*raft.Log{{Index: 8, Term: 1}}, write); !errors.Is(err, errBroken) {
-		t.Errorf("add after the failed write returned %v, want %v", err, errBroken)
+		t.Errorf("after a disk write failed, queueing an entry returned %v, want %v", err, errBroken)
 	}
 	if err := b.flush(); !errors.Is(err, errBroken) {
-		t.Errorf("flush after the failed write returned %v, want %v", err, errBroken)
+		t.Errorf("after a disk write failed, flushing the queue returned %v, want %v", err, errBroken)
 	}
 	b.wg.Wait()
 	if len(writes) != 0 {
@@ -84,7 +84,7 @@ func TestWriteBehindBatchesEntriesAndStopsOnFailure(t *testing.T) {
 
 // AwaitDurable should delay a successful append response until the entries are on the local disk,
 // but let rejections and heartbeats through.
-func TestAppendResponsesWaitForLocalWrite(t *testing.T) {
+func TestAppendEntriesResponsesWaitForLocalDiskWrite(t *testing.T) {
 	t.Parallel()
 	var s Store
 	disk, cancel := make(chan error), make(chan struct{})
