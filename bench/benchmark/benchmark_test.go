@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestSampleCombinesAllWorkers(t *testing.T) {
+func TestSampleIncludesLatenciesFromAllWorkers(t *testing.T) {
 	t.Parallel()
 	s := benchmark.NewSample([]time.Duration{3 * time.Millisecond}, nil, []time.Duration{time.Millisecond, 8 * time.Millisecond})
 
@@ -34,7 +34,7 @@ var (
 
 // Ratios are computed per round so that a temporary slowdown affects both sides equally. With this
 // data, dividing the medians would give a different answer.
-func TestRatiosAreComputedPerRound(t *testing.T) {
+func TestResultsAreComparedWithBaselineFromSameRound(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	for round, pair := range [][2]float64{{90, 100}, {45, 50}, {50, 100}} {
@@ -51,13 +51,13 @@ func TestRatiosAreComputedPerRound(t *testing.T) {
 		Median: 0.9, Lowest: 0.5, Highest: 0.9, Rounds: 3, AtLeast: 0.9, Met: true,
 	}
 	if diff := cmp.Diff(want, v); diff != "" {
-		t.Errorf("verdict mismatch (-want +got):\n%s", diff)
+		t.Errorf("comparison with the baseline (-want +got):\n%s", diff)
 	}
 }
 
 // If other processes take half of the CPU, throughput is halved but the CPU time per request stays
 // the same.
-func TestPerCPURatioIgnoresCPUContention(t *testing.T) {
+func TestBusyMachineDoesNotAffectThroughputPerCPUSecond(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	rec.Record(1, strong, benchmark.Sample{PerSecond: 50, LoadCores: 0.5, ServerCores: 0.5})
@@ -72,7 +72,7 @@ func TestPerCPURatioIgnoresCPUContention(t *testing.T) {
 	}
 }
 
-func TestRatioSkipsRoundsWithMissingSample(t *testing.T) {
+func TestComparisonSkipsIncompleteRounds(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	rec.Record(1, strong, benchmark.Sample{PerSecond: 10})
@@ -80,7 +80,7 @@ func TestRatioSkipsRoundsWithMissingSample(t *testing.T) {
 
 	target := benchmark.Target{Subject: strong, Baseline: weak, Metric: benchmark.PerSecond}
 	if got := rec.Evaluate([]benchmark.Target{target}); len(got) != 0 {
-		t.Errorf("verdicts for samples from different rounds = %+v, want none", got)
+		t.Errorf("with no round that measured both systems, Evaluate = %+v, want no results", got)
 	}
 
 	rec.Record(2, strong, benchmark.Sample{PerSecond: 5})
@@ -89,11 +89,11 @@ func TestRatioSkipsRoundsWithMissingSample(t *testing.T) {
 		t.Errorf("median ratio = %v, want 0.25", v.Median)
 	}
 	if v.Rounds != 1 {
-		t.Errorf("verdict is based on %d rounds, want 1", v.Rounds)
+		t.Errorf("the comparison used %d rounds, want only the one that measured both systems", v.Rounds)
 	}
 }
 
-func TestTargetBoundsAreInclusive(t *testing.T) {
+func TestResultExactlyAtLimitMeetsTarget(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	rec.Record(1, strong, benchmark.Sample{Max: 15})
@@ -110,13 +110,13 @@ func TestTargetBoundsAreInclusive(t *testing.T) {
 			{Subject: strong, Metric: benchmark.Max, AtLeast: tt.atLeast, AtMost: tt.atMost},
 		}))
 		if v.Met != tt.met {
-			t.Errorf("15 ms with AtLeast=%v, AtMost=%v: Met = %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
+			t.Errorf("latency of 15 ms with limits AtLeast=%v, AtMost=%v: target met = %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
 		}
 		if v.Ratio {
-			t.Error("Ratio = true for a target with no baseline, want false")
+			t.Error("a target with no baseline was evaluated as a ratio, want an absolute value")
 		}
 		if v.Median != 15 {
-			t.Errorf("median = %v, want 15", v.Median)
+			t.Errorf("median of a single 15 ms sample = %v, want 15", v.Median)
 		}
 	}
 }
@@ -124,12 +124,12 @@ func TestTargetBoundsAreInclusive(t *testing.T) {
 func onlyVerdict(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
 	t.Helper()
 	if len(verdicts) != 1 {
-		t.Fatalf("got %d verdicts, want 1: %+v", len(verdicts), verdicts)
+		t.Fatalf("Evaluate returned %d results, want 1: %+v", len(verdicts), verdicts)
 	}
 	return verdicts[0]
 }
 
-func TestRowsAreMedians(t *testing.T) {
+func TestRecorderReportsMedianOfAllRounds(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	for round, s := range []benchmark.Sample{{PerSecond: 1, P99: 9}, {PerSecond: 5, P99: 7}, {PerSecond: 3, P99: 8}} {
@@ -147,7 +147,7 @@ func TestRowsAreMedians(t *testing.T) {
 }
 
 // A field that is missing from Sample.floats would silently be reported as not measured.
-func TestMedianCoversEveryField(t *testing.T) {
+func TestMedianIsComputedForEverySampleField(t *testing.T) {
 	t.Parallel()
 	var s benchmark.Sample
 	fields := reflect.ValueOf(&s).Elem()
@@ -165,7 +165,7 @@ func TestMedianCoversEveryField(t *testing.T) {
 	got := reflect.ValueOf(rec.Rows()[0].Sample)
 	for i := range got.NumField() {
 		if f := got.Field(i); f.CanFloat() && f.Float() != 1.235 || f.CanInt() && f.Int() != 3 {
-			t.Errorf("%s: got %v, want 1.235 for a float and 3 for an integer", got.Type().Field(i).Name, f)
+			t.Errorf("median of field %s = %v, want 1.235 for a float or 3 for an integer", got.Type().Field(i).Name, f)
 		}
 	}
 }
@@ -197,10 +197,10 @@ func TestMeasureExcludesWarmUp(t *testing.T) {
 		t.Errorf("median latency = %v ms, want at least 5", s.P50)
 	}
 	if math.Abs(s.PerSecond-float64(s.Requests)) > 1e-6 {
-		t.Errorf("PerSecond = %v, want %d", s.PerSecond, s.Requests)
+		t.Errorf("requests per second = %v, want %d", s.PerSecond, s.Requests)
 	}
 	if int64(s.Requests) > answered.Load()-early.Load() {
-		t.Errorf("counted %d of %d requests, but %d completed during the warm-up", s.Requests, answered.Load(), early.Load())
+		t.Errorf("Measure counted %d of %d requests, want it to exclude the %d from the warm-up", s.Requests, answered.Load(), early.Load())
 	}
 }
 

@@ -73,7 +73,7 @@ func openTestStream(t *testing.T, addr string, request []byte) *Generator {
 
 // Responses outside the measurement window must not be counted, and no request may be left in
 // flight.
-func TestStreamCountsResponses(t *testing.T) {
+func TestLoadGeneratorCountsResponsesOnlyWhileMeasuring(t *testing.T) {
 	t.Parallel()
 	var received, answered atomic.Int64
 	addr := serve(t, func(conn net.Conn) {
@@ -97,7 +97,7 @@ func TestStreamCountsResponses(t *testing.T) {
 	}
 
 	if n := int64(sample.Requests); n == 0 || n >= received.Load() {
-		t.Errorf("counted %d of %d requests, want some but not all, since the warm-up is excluded", n, received.Load())
+		t.Errorf("Measure counted %d of %d requests, want only those after the warm-up", n, received.Load())
 	}
 	if sample.P50 <= 0 {
 		t.Errorf("median latency = %v ms, want more than 0", sample.P50)
@@ -111,7 +111,7 @@ func TestStreamCountsResponses(t *testing.T) {
 }
 
 // A request that does not fit in the socket buffer must still arrive intact.
-func TestStreamSendsLargeRequests(t *testing.T) {
+func TestLoadGeneratorSendsLargeRequestsIntact(t *testing.T) {
 	t.Parallel()
 	largeRequest := bytes.Repeat([]byte("0123"), 1<<20)
 	var complete atomic.Int64
@@ -139,7 +139,7 @@ func TestStreamSendsLargeRequests(t *testing.T) {
 	}
 }
 
-func TestStreamFailsOnBadResponse(t *testing.T) {
+func TestLoadGeneratorFailsOnBadResponse(t *testing.T) {
 	t.Parallel()
 	for response, want := range map[string]string{
 		"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n": "failed: HTTP/1.1 503",
@@ -156,7 +156,7 @@ func TestStreamFailsOnBadResponse(t *testing.T) {
 	}
 }
 
-func TestStreamFailsOnConnectionError(t *testing.T) {
+func TestLoadGeneratorFailsOnConnectionError(t *testing.T) {
 	t.Parallel()
 	w := Window{Duration: time.Hour}
 	addr := serve(t, func(conn net.Conn) { conn.Close() })
@@ -166,11 +166,11 @@ func TestStreamFailsOnConnectionError(t *testing.T) {
 
 	err := Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}.Once()
 	if err == nil || !strings.Contains(err.Error(), "connect") {
-		t.Errorf("Once with no server listening = %v, want a connect error", err)
+		t.Errorf("sending a request with no server listening: got %v, want a connect error", err)
 	}
 }
 
-func TestConnParsesFragmentedResponses(t *testing.T) {
+func TestLoadGeneratorParsesFragmentedResponses(t *testing.T) {
 	t.Parallel()
 	text := "HTTP/1.1 200 OK\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
 	for size := 1; size <= len(text); size++ {
@@ -180,7 +180,7 @@ func TestConnParsesFragmentedResponses(t *testing.T) {
 			for chunk := range slices.Chunk([]byte(text), size) {
 				complete, leftover, err := c.consume(chunk, 5)
 				if err != nil {
-					t.Fatalf("chunk size %d: consume: %v", size, err)
+					t.Fatalf("chunk size %d: parsing the response: %v", size, err)
 				}
 				if len(leftover) > 0 {
 					t.Fatalf("chunk size %d: leftover bytes = %q, want none", size, leftover)
@@ -194,7 +194,8 @@ func TestConnParsesFragmentedResponses(t *testing.T) {
 				t.Errorf("chunk size %d: parsed %d responses, want 1", size, completed)
 			}
 			if c.remaining != -1 {
-				t.Errorf("chunk size %d: remaining = %d after a complete response, want -1", size, c.remaining)
+				t.Errorf("chunk size %d: remaining body length after a complete response = %d, want -1 (waiting for headers)",
+					size, c.remaining)
 			}
 		}
 	}

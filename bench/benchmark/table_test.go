@@ -57,7 +57,7 @@ func TestChartScalesBarsAndEscapesText(t *testing.T) {
 	}
 }
 
-func TestCheckDetectsMissingAndStaleFiles(t *testing.T) {
+func TestMissingOrStaleGeneratedFilesAreDetected(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	files := benchmark.Files{"a.md": "5 times"}

@@ -6,7 +6,7 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestClientsAreComparedWithFastestEtcdSetup(t *testing.T) {
+func TestOurClientIsComparedWithFastestEtcdSetup(t *testing.T) {
 	t.Parallel()
 	op := clientOps[0]
 	b := &bench{round: 1}
@@ -17,9 +17,9 @@ func TestClientsAreComparedWithFastestEtcdSetup(t *testing.T) {
 
 	verdict := b.recorder.Evaluate(clientTargets())[0]
 	if verdict.Median != 2 {
-		t.Errorf("ratio = %v, want 2", verdict.Median)
+		t.Errorf("our throughput relative to the fastest etcd setup = %v, want 2", verdict.Median)
 	}
 	if verdict.Met {
-		t.Error("a ratio of 2 met the target, want a miss")
+		t.Error("the performance goal was met at only twice etcd's throughput, want it missed")
 	}
 }

@@ -30,7 +30,7 @@ func startPlain(t *testing.T) net.Conn {
 	return c
 }
 
-func TestPlainServerHandlesSplitAndPipelinedRequests(t *testing.T) {
+func TestStubBackendHandlesSplitAndPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	post := "POST /16 HTTP/1.1\r\nHost: x\r\ncontent-length: 4\r\n\r\nGET "
 	for name, chunks := range map[string][]string{

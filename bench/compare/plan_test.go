@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestReadTargetsAreCompleteAndUnique(t *testing.T) {
+func TestReadBenchmarkChecksEachPerformanceGoalOnce(t *testing.T) {
 	t.Parallel()
 	targets, seen := 0, map[string]bool{}
 	for _, p := range readTargets() {
@@ -17,13 +17,13 @@ func TestReadTargetsAreCompleteAndUnique(t *testing.T) {
 		}
 		name := benchmark.Key{Workload: p.Name, Connections: p.Subject.Connections}.String()
 		if seen[name] {
-			t.Errorf("duplicate ratio %q", name)
+			t.Errorf("comparison %q is defined twice", name)
 		}
 		seen[name] = true
 	}
 
 	if want := 2*len(readerCounts) + 1; targets != want {
-		t.Errorf("got %d targets, want %d", targets, want)
+		t.Errorf("%d comparisons have a performance goal, want %d", targets, want)
 	}
 }
 

@@ -12,13 +12,13 @@ import (
 )
 
 // A target that referred to a nonexistent workload would silently go unchecked.
-func TestEachProxyTargetMatchesOneRatio(t *testing.T) {
+func TestProxyBenchmarkChecksEachPerformanceGoalOnce(t *testing.T) {
 	t.Parallel()
 	seen, limited := map[string]bool{}, 0
 	for _, p := range proxyTargets() {
 		name := fmt.Sprintf("%s, %d", p.Name, p.Subject.Connections)
 		if seen[name] {
-			t.Errorf("duplicate ratio %q", name)
+			t.Errorf("comparison %q is defined twice", name)
 		}
 		seen[name] = true
 		if p.AtLeast > 0 || p.AtMost > 0 {
@@ -27,11 +27,11 @@ func TestEachProxyTargetMatchesOneRatio(t *testing.T) {
 	}
 
 	if limited != len(minRatios()) {
-		t.Errorf("%d ratios have a target, want %d", limited, len(minRatios()))
+		t.Errorf("%d comparisons have a performance goal, want %d", limited, len(minRatios()))
 	}
 }
 
-func TestProxyOrderRotatesEachRound(t *testing.T) {
+func TestProxiesTakeTurnsBeingMeasuredFirst(t *testing.T) {
 	t.Parallel()
 	all := []runningProxy{{addr: "a"}, {addr: "b"}, {addr: "c"}}
 
@@ -45,7 +45,7 @@ func TestProxyOrderRotatesEachRound(t *testing.T) {
 	}
 
 	if fmt.Sprint(got) != "[bca cab abc]" {
-		t.Errorf("order in each round = %v, want [bca cab abc]", got)
+		t.Errorf("order of the proxies in three rounds = %v, want [bca cab abc]", got)
 	}
 	if got := rotated(nil, 1); len(got) != 0 {
 		t.Errorf("rotated(nil) = %v, want an empty slice", got)
@@ -73,7 +73,7 @@ func TestWorkloadsSendValidRequests(t *testing.T) {
 }
 
 // Each config must list every backend, and route writes to the leader if there is one.
-func TestProxyConfigsListBackendsAndLeader(t *testing.T) {
+func TestProxyConfigsIncludeBackendsAndLeader(t *testing.T) {
 	t.Parallel()
 	s := proxyConfig{
 		Listen:   "127.0.0.1:1",
@@ -96,13 +96,13 @@ func TestProxyConfigsListBackendsAndLeader(t *testing.T) {
 
 			mark := map[string]string{haproxy: "use_backend leader", nginx: "upstream leader", caddy: "@write"}[p.name]
 			if routed := strings.Contains(text, mark); routed != (leader != "") {
-				t.Errorf("%s, leader %q: config contains %q = %t, want %t", p.name, leader, mark, routed, !routed)
+				t.Errorf("%s config with leader %q: routing rule %q present = %t, want %t", p.name, leader, mark, routed, !routed)
 			}
 		}
 	}
 }
 
-func TestProxyTablesShowOnlyMeasuredResults(t *testing.T) {
+func TestProxyReportOmitsWhatWasNotMeasured(t *testing.T) {
 	t.Parallel()
 	w := workloads()[0]
 	for perSecond, want := range map[float64]string{

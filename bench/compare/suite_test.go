@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestSuitesAreSelectedBySuiteOrGroupName(t *testing.T) {
+func TestBenchmarksCanBeSelectedBySuiteOrGroup(t *testing.T) {
 	t.Parallel()
 	all := []suite{
 		{name: "a", groups: []group{{name: "a1"}, {name: "a2"}}},
@@ -89,7 +89,7 @@ func TestGeneratedFilesAreUpToDate(t *testing.T) {
 }
 
 // A partial run must not overwrite the results shown in bench/README.md.
-func TestPartialResultsAreStoredSeparately(t *testing.T) {
+func TestPartialRunDoesNotOverwriteFullResults(t *testing.T) {
 	t.Parallel()
 	o := options{outDir: "results"}
 	for _, s := range suites([]int{1000}) {
@@ -108,7 +108,7 @@ func TestPartialResultsAreStoredSeparately(t *testing.T) {
 
 // The summary lists every failed measurement and the error that aborted the group, without
 // duplicates.
-func TestEachFailureIsReportedOnce(t *testing.T) {
+func TestSummaryListsEachFailureOnce(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		problem  string
@@ -127,14 +127,14 @@ func TestEachFailureIsReportedOnce(t *testing.T) {
 	}
 }
 
-func TestMakeCommandReflectsOptions(t *testing.T) {
+func TestReportedCommandLineIncludesChosenOptions(t *testing.T) {
 	t.Parallel()
 	for want, o := range map[string]options{
 		"make bench RUNS=5":                      {runs: 5},
 		"make bench SECONDS=1 RUNS=2 ONLY=proxy": {seconds: 1, runs: 2, only: "proxy"},
 	} {
 		if got := o.command(); got != want {
-			t.Errorf("command() = %q, want %q", got, want)
+			t.Errorf("reported command line = %q, want %q", got, want)
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-func TestWriteTablesFlagMissedTargets(t *testing.T) {
+func TestWriteBenchmarkHighlightsMissedGoals(t *testing.T) {
 	t.Parallel()
 	for perSecond, want := range map[float64]string{
 		280: "|2.80 (≥2.8)|",
@@ -24,7 +24,7 @@ func TestWriteTablesFlagMissedTargets(t *testing.T) {
 	}
 }
 
-func TestAllWriteTargetsAreApplied(t *testing.T) {
+func TestWriteBenchmarkChecksEveryPerformanceGoal(t *testing.T) {
 	t.Parallel()
 	found := 0
 	for _, p := range writeTargets() {
@@ -34,6 +34,6 @@ func TestAllWriteTargetsAreApplied(t *testing.T) {
 	}
 
 	if want := len(etcdTargets) + 2*len(balancerTargets); found != want {
-		t.Errorf("%d ratios have a target, want %d", found, want)
+		t.Errorf("%d comparisons have a performance goal, want %d", found, want)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestPlanSelectsSupportedFaultsAndFrontends(t *testing.T) {
+func TestFaultsRunOnlyAgainstSystemsThatSupportThem(t *testing.T) {
 	t.Parallel()
 	names := func(args ...string) string {
 		t.Helper()
@@ -38,20 +38,20 @@ func TestPlanSelectsSupportedFaultsAndFrontends(t *testing.T) {
 		{"--fault mute-leader", "mute-leader/dengine"},
 	} {
 		if got := names(strings.Fields(tt.args)...); got != tt.want {
-			t.Errorf("plan for %q = %q, want %q", tt.args, got, tt.want)
+			t.Errorf("flags %q selected the benchmarks %q, want %q", tt.args, got, tt.want)
 		}
 	}
 
 	defaults := names()
 	if strings.Contains(defaults, "mute-leader") {
-		t.Errorf("default plan = %q, want it to exclude mute-leader", defaults)
+		t.Errorf("default benchmarks = %q, want them to exclude mute-leader", defaults)
 	}
 	if !strings.Contains(defaults, "disk-hang/dengine") {
-		t.Errorf("default plan = %q, want it to include disk-hang/dengine", defaults)
+		t.Errorf("default benchmarks = %q, want them to include disk-hang/dengine", defaults)
 	}
 }
 
-func TestFlagsOverrideAttemptCounts(t *testing.T) {
+func TestFlagsSetHowOftenLeaderIsKilled(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string][]int{
 		"--fault kill-leader --front dengine,caddy":                           {50, 5},
@@ -72,7 +72,7 @@ func TestFlagsOverrideAttemptCounts(t *testing.T) {
 			got = append(got, s.Attempts)
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s: attempts per frontend mismatch (-want +got):\n%s", args, diff)
+			t.Errorf("%s: number of leader kills for each balancer (-want +got):\n%s", args, diff)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // A run only replaces the rows that it measured. Other rows are kept, along with their revisions.
-func TestRunsAreMerged(t *testing.T) {
+func TestNewRunReplacesOnlyResultsItMeasured(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for _, run := range []struct{ frontend, revision string }{
@@ -37,7 +37,7 @@ func TestRunsAreMerged(t *testing.T) {
 		}
 		for revision, want := range map[string]bool{"rev-kept": true, "rev-replaced": false, "rev-newest": true} {
 			if got := strings.Contains(string(text), revision); got != want {
-				t.Errorf("%s contains %q = %t, want %t", name, revision, got, want)
+				t.Errorf("%s after three runs: revision %q present = %t, want %t", name, revision, got, want)
 			}
 		}
 	}
@@ -56,7 +56,7 @@ func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	}
 }
 
-func TestStallLimitIsHigherWithTLS(t *testing.T) {
+func TestFailoverIsAllowedMoreTimeWithTLS(t *testing.T) {
 	t.Parallel()
 	setups, err := plan(options{faults: "kill-leader", frontends: "dengine,dengine-tls", rivalKills: 1})
 	if err != nil {
@@ -67,7 +67,7 @@ func TestStallLimitIsHigherWithTLS(t *testing.T) {
 		row := failover.Row{StallP50: 41}
 		row.CheckLimits(stallLimit(s), nil)
 		if exceeded := len(row.Exceeded) > 0; exceeded == s.Frontend.TLS {
-			t.Errorf("%s: limit exceeded by a 41 ms median stall = %t, want %t", s.Frontend.Name, exceeded, !exceeded)
+			t.Errorf("%s with a median stall of 41 ms: limit exceeded = %t, want %t", s.Frontend.Name, exceeded, !exceeded)
 		}
 	}
 }

@@ -124,7 +124,7 @@ func (c cluster) fill() {
 	c.T.Helper()
 	err := benchmark.Fill(c.Frontend, len(benchmark.Keys), benchmark.Value, func(i int) string { return benchmark.Keys[i] })
 	if err != nil {
-		c.T.Fatalf("%s: %v", c.build, err)
+		c.T.Fatalf("%s: writing the initial keys: %v", c.build, err)
 	}
 	for _, p := range c.Nodes {
 		c.WaitCaughtUp(p)
@@ -136,10 +136,10 @@ func (c cluster) open(s benchmark.Stream) *benchmark.Generator {
 	c.T.Helper()
 	gen, err := s.Open()
 	if err != nil {
-		c.T.Fatalf("%s: %v", c.build, err)
+		c.T.Fatalf("%s: connecting the load generator: %v", c.build, err)
 	}
 	if err := gen.Once(); err != nil {
-		c.T.Fatalf("%s: %v", c.build, err)
+		c.T.Fatalf("%s: sending warm-up requests: %v", c.build, err)
 	}
 	return gen
 }
@@ -238,7 +238,7 @@ func (res *results) measureIdleAt(c cluster, endpoint string, servers ...*harnes
 		defer gen.Close()
 		for range requests - 1 {
 			if err := gen.Once(); err != nil {
-				c.T.Fatalf("%s: %v", c.build, err)
+				c.T.Fatalf("%s: sending reads: %v", c.build, err)
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 // A slowdown only counts as a regression if it exceeds both 7% and the difference between the two
 // old builds.
-func TestReportFlagsOnlySignificantRegressions(t *testing.T) {
+func TestOnlySignificantSlowdownsCountAsRegressions(t *testing.T) {
 	t.Parallel()
 	sample := func(perSecond, cpuMicros float64) benchmark.Sample {
 		return benchmark.Sample{PerSecond: perSecond, CPUMicros: cpuMicros}

@@ -32,7 +32,7 @@ const maxFetchedBytes = 200 << 10
 
 // Use the page's buttons to take down successive leaders under write load. The page must show each
 // new leader, with no failed writes or browser errors.
-func TestPageShowsFailover(t *testing.T) {
+func TestStatusPageShowsFailover(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.LookPath("chromium")
 	if err != nil {
@@ -100,7 +100,7 @@ func TestPageShowsFailover(t *testing.T) {
 	}
 }
 
-func TestLatencyChartShowsIsolatedRequest(t *testing.T) {
+func TestSingleRequestIsVisibleInLatencyChart(t *testing.T) {
 	t.Parallel()
 	b, api := openCluster(t)
 
@@ -118,7 +118,7 @@ func TestLatencyChartShowsIsolatedRequest(t *testing.T) {
 	b.screenshot("isolated")
 }
 
-func TestPageExplainsMissingMajority(t *testing.T) {
+func TestStatusPageExplainsLossOfQuorum(t *testing.T) {
 	t.Parallel()
 	b, _ := openCluster(t)
 
@@ -154,7 +154,7 @@ func openCluster(t *testing.T) (b *browser, api string) {
 
 // When the backend is an ordinary web application, the page must not mention Raft terms or nodes.
 // Long paths and headers must not break the mobile layout.
-func TestPageOmitsRaftDetailsForOtherServices(t *testing.T) {
+func TestStatusPageOmitsRaftDetailsForNonRaftBackends(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.LookPath("chromium")
 	if err != nil {
@@ -204,7 +204,7 @@ func TestPageOmitsRaftDetailsForOtherServices(t *testing.T) {
 
 // In TCP mode, the page counts connections instead of requests and shows how many were held during
 // a failover.
-func TestPageShowsConnectionsInTCPMode(t *testing.T) {
+func TestStatusPageShowsConnectionsInTCPMode(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.LookPath("chromium")
 	if err != nil {

@@ -65,7 +65,7 @@ const (
 )
 
 // Together, the workloads must detect every defect. Otherwise a passing round would prove nothing.
-func TestBrokenNodesAreCaught(t *testing.T) {
+func TestChaosRoundsDetectDeliberateBugs(t *testing.T) {
 	t.Parallel()
 	for _, d := range nodeDefects(t) {
 		t.Run(d.name, func(t *testing.T) {
@@ -77,7 +77,7 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 
 // Each workload must also detect its defects when run on its own. This takes minutes, so only "make
 // chaos-broken" runs it.
-func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
+func TestEachWorkloadDetectsDeliberateBugs(t *testing.T) {
 	if os.Getenv("DENGINE_TEST_CHAOS_BROKEN") == "" {
 		t.Skip(`run by "make chaos-broken"`)
 	}
@@ -113,12 +113,12 @@ func (d defect) runUntilDetected(t *testing.T, load workload.Profile) string {
 		}
 	}
 
-	t.Errorf("defect %q was not detected in %d rounds", d.name, maxDetectionRounds)
+	t.Errorf("deliberate bug %q was not detected in %d rounds", d.name, maxDetectionRounds)
 	return ""
 }
 
 // The deduplication workload must actually see sessions expire and their writes rejected.
-func TestSessionsExpireUnderLoad(t *testing.T) {
+func TestDeduplicationWorkloadExercisesSessionExpiry(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
 	profile := lightLoad()
@@ -138,6 +138,6 @@ func TestSessionsExpireUnderLoad(t *testing.T) {
 	l.ReadAll(t)
 
 	if f := l.Check(); f != nil {
-		t.Errorf("Check() = %+v, want no finding", f)
+		t.Errorf("the checker reported %+v after sessions expired, want no violation", f)
 	}
 }

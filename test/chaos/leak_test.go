@@ -40,7 +40,7 @@ func wantContains(t *testing.T, name, got, want string) {
 
 // Warm-up, a single burst and slow drift within the tolerance are not leaks, but one extra
 // goroutine or file per event is. Memory growth is noted without failing the round.
-func TestOnlySteadyGrowthCountsAsLeak(t *testing.T) {
+func TestOnlySteadyResourceGrowthIsReportedAsLeak(t *testing.T) {
 	t.Parallel()
 	const mib = 1 << 20
 	oneMetric := func(name string, samples int, metric string, value func(i int) float64) *series {
@@ -111,7 +111,7 @@ func TestOnlySteadyGrowthCountsAsLeak(t *testing.T) {
 	}
 }
 
-func TestLeakBeforeRestartIsReported(t *testing.T) {
+func TestNodeRestartDoesNotHideResourceLeak(t *testing.T) {
 	t.Parallel()
 	leaks := newSeries("n1", 90, func(i int) sample { return sample{"process_open_fds": 2 * float64(i)} })
 	longer := newSeries("n1", 300, func(int) sample { return sample{"process_open_fds": 9} })
@@ -126,7 +126,7 @@ func TestLeakBeforeRestartIsReported(t *testing.T) {
 
 // Samples taken while a node is the leader must not be compared with those taken while it was a
 // follower.
-func TestBecomingLeaderIsNotALeak(t *testing.T) {
+func TestExtraGoroutinesOnNewLeaderAreNotALeak(t *testing.T) {
 	t.Parallel()
 	d := new(leakDetector)
 	for i := range 90 {
@@ -140,11 +140,11 @@ func TestBecomingLeaderIsNotALeak(t *testing.T) {
 	notes, failure := d.analyze()
 
 	if failure != "" {
-		t.Errorf("leak report = %q, want none", failure)
+		t.Errorf("becoming the leader was reported as a leak: %q", failure)
 	}
 	wantContains(t, "usage notes", notes, "50 to 50 goroutines")
 	if got := sampleCount(d, "n1"); got != 90 {
-		t.Errorf("got %d samples, want 90", got)
+		t.Errorf("the leak detector kept %d samples for n1, want 90", got)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestLeakInRealProcessIsDetected(t *testing.T) {
 	}
 	wantContains(t, "usage notes", notes, "lb: ")
 	if strings.Contains(notes, " 0 to 0 ") {
-		t.Errorf("usage notes = %q, want nonzero values for every resource", notes)
+		t.Errorf("resource usage summary = %q, want nonzero values for every resource", notes)
 	}
 
 	opened := 0
@@ -194,6 +194,6 @@ func TestLeakInRealProcessIsDetected(t *testing.T) {
 	wantContains(t, "leak report", failure, "lb, ")
 	wantContains(t, "leak report", failure, "open files")
 	if strings.Contains(failure, "n1") {
-		t.Errorf("leak report = %q, want no mention of n1", failure)
+		t.Errorf("leak report = %q, want no mention of n1 because only the balancer leaks", failure)
 	}
 }

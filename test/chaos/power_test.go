@@ -10,7 +10,7 @@ import (
 
 // The power fault is tested separately because it requires FUSE. See test/powerloss for cuts at
 // specific file operations.
-func TestRoundWithPowerCutsPasses(t *testing.T) {
+func TestClusterSurvivesPowerCuts(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 

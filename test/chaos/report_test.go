@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestWriteTable(t *testing.T) {
+func TestResultsTableHasOneRowPerRound(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
 	err := WriteTable(&out, []Row{
@@ -44,7 +44,7 @@ func TestWriteTable(t *testing.T) {
 	}
 }
 
-func TestWriteSummary(t *testing.T) {
+func TestSummaryAggregatesRoundsByFaultAndSettings(t *testing.T) {
 	t.Parallel()
 	row := func(fault, level string, seed uint64, stall time.Duration, verdict string) Row {
 		return Row{

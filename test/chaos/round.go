@@ -187,7 +187,7 @@ func (r *round) saveEvidence(t harness.T, verdict string, f *checker.Finding) st
 	t.Helper()
 	dir, err := r.createEvidenceDir()
 	if err != nil {
-		t.Errorf("saving evidence: %v", err)
+		t.Errorf("saving the round's debugging files: %v", err)
 		return ""
 	}
 
@@ -205,7 +205,7 @@ func (r *round) saveEvidence(t harness.T, verdict string, f *checker.Finding) st
 
 	for _, err := range errs {
 		if err != nil {
-			t.Errorf("saving evidence: %v", err)
+			t.Errorf("saving the round's debugging files: %v", err)
 		}
 	}
 	t.Logf("%s\n  evidence: %s\n  repeat:   %s", verdict, dir, r.Command())

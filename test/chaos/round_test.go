@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 }
 
 // lightLoad returns the load profile for tests, which runs at a third of the rate of "make chaos".
-// TestBrokenNodesAreCaught confirms that this is enough to expose bugs.
+// TestChaosRoundsDetectDeliberateBugs confirms that this is enough to expose bugs.
 func lightLoad() workload.Profile {
 	p := workload.DefaultProfile()
 	p.PerSecond /= 3
@@ -82,7 +82,7 @@ func faultsNamed(t *testing.T, names ...string) []nemesis.Fault {
 // Reads must stay within max_staleness while nodes are paused and partitioned. When a round has two
 // faults, they overlap and each fires as often as it would alone. Linearizable reads are covered by
 // TestClusterSurvivesEachFault.
-func TestStalenessIsBounded(t *testing.T) {
+func TestReadsRespectMaxStalenessDuringFaults(t *testing.T) {
 	t.Parallel()
 	reads := workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}
 	s := Setup{Reads: reads, Duration: 3 * time.Second, Seed: seed}
@@ -100,7 +100,7 @@ func TestStalenessIsBounded(t *testing.T) {
 
 // Eventual reads without max_staleness can be stale, which gives the checker a real violation to
 // find.
-func TestFailedRoundSavesEvidence(t *testing.T) {
+func TestFailedChaosRoundSavesHistoryAndLogs(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s := Setup{
@@ -119,7 +119,7 @@ func TestFailedRoundSavesEvidence(t *testing.T) {
 		t.Fatal("all rounds passed, want one to fail because of a stale read")
 	}
 	if filepath.Dir(row.EvidenceDir) != dir {
-		t.Fatalf("evidence directory = %q, want a subdirectory of %s", row.EvidenceDir, dir)
+		t.Fatalf("the failed round saved its files in %q, want a subdirectory of %s", row.EvidenceDir, dir)
 	}
 
 	var e evidence
@@ -137,7 +137,7 @@ func TestFailedRoundSavesEvidence(t *testing.T) {
 		t.Errorf("saved history has %d operations, want %d", len(h), row.Operations)
 	}
 	if f := checker.Registers(h.ForWorkload("registers"), 0); f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
-		t.Errorf("finding in the saved history = %+v, want one matching the verdict %q", f, row.Verdict)
+		t.Errorf("rechecking the saved history found %+v, want the violation that the round reported (%q)", f, row.Verdict)
 	}
 
 	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {
@@ -148,7 +148,7 @@ func TestFailedRoundSavesEvidence(t *testing.T) {
 }
 
 // This test cannot run in parallel because it sets TMPDIR.
-func TestUnfinishedRoundSavesEvidence(t *testing.T) {
+func TestAbortedChaosRoundSavesHistory(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir())
 	dir := t.TempDir()
 	broken := nemesis.Fault{Name: "broken", Inject: func(c *nemesis.Cluster, _ *nemesis.Random) (string, func()) {
@@ -170,7 +170,7 @@ func TestUnfinishedRoundSavesEvidence(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(dirs) != 1 {
-		t.Fatalf("evidence directories = %v, want exactly one; output:\n%s", dirs, out.String())
+		t.Fatalf("the aborted round saved its files in %v, want exactly one directory; output:\n%s", dirs, out.String())
 	}
 
 	var e evidence
@@ -231,7 +231,7 @@ func TestClusterSurvivesEachFault(t *testing.T) {
 	}
 }
 
-func TestUnexpectedNodeExitFailsRound(t *testing.T) {
+func TestChaosRoundFailsIfNodeExitsUnexpectedly(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
 	untrackedKill := nemesis.Fault{Name: "untracked-kill", MaxDuration: time.Millisecond}
@@ -246,6 +246,6 @@ func TestUnexpectedNodeExitFailsRound(t *testing.T) {
 
 	wantContains(t, "verdict", row.Verdict, "ended by itself")
 	if row.EvidenceDir == "" {
-		t.Error("the round saved no evidence")
+		t.Error("the failed round did not save its history and logs")
 	}
 }

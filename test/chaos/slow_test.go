@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestRoundWithSustainedSlownessPasses(t *testing.T) {
+func TestClusterSurvivesSlowNetworkAndCPU(t *testing.T) {
 	t.Parallel()
 	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "slow-links", "slow-cpu"), Duration: time.Second, Seed: seed, Load: lightLoad()}
 
@@ -20,7 +20,7 @@ func TestRoundWithSustainedSlownessPasses(t *testing.T) {
 }
 
 // The "behind" fault must force a follower to install a snapshot, even with raft-wal.
-func TestInstalledSnapshotsAreCounted(t *testing.T) {
+func TestChaosRoundReportsInstalledSnapshots(t *testing.T) {
 	t.Parallel()
 	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "behind"), Store: "wal", Duration: time.Second, Seed: seed}
 
@@ -28,6 +28,6 @@ func TestInstalledSnapshotsAreCounted(t *testing.T) {
 
 	wantPassed(t, row)
 	if row.Snapshots == 0 {
-		t.Error("installed snapshots = 0, want at least 1")
+		t.Error("the round reported no installed snapshots, want at least one by the lagging follower")
 	}
 }

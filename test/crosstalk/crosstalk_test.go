@@ -143,7 +143,7 @@ func (tr *traffic) runConnection() {
 	for _, rest := range strings.Split(received.String(), tagPrefix)[1:] {
 		got, _, _ := strings.Cut(tagPrefix+rest[:min(len(rest), len(prefix)-1)], "\r")
 		if !strings.HasPrefix(prefix, got) {
-			tr.t.Errorf("connection %s received another connection's tag %s after requests %q", prefix, got, names)
+			tr.t.Errorf("connection %s received data meant for another connection (%s) after sending requests %q", prefix, got, names)
 			return
 		}
 	}
@@ -157,7 +157,7 @@ func (tr *traffic) check(in *bufio.Reader, name, tag string, maybeTruncated bool
 	if err != nil {
 		closed := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF)
 		if !closed || errors.Is(err, os.ErrDeadlineExceeded) {
-			tr.t.Errorf("read response to %s request %s: %v", name, tag, err)
+			tr.t.Errorf("reading the response to %s request %s: %v", name, tag, err)
 		}
 		return false
 	}

@@ -33,7 +33,7 @@ func TestReplicationPausesWhilePeerIsDown(t *testing.T) {
 	waitForLog("member is responding again")
 	log := leader.Log()
 	if n := strings.Count(log, "member is "); n != 2 {
-		t.Errorf("leader logged %d member status changes, want 2", n)
+		t.Errorf("the leader logged %d changes in the follower's status, want 2 (down, then up)", n)
 	}
 	if strings.Contains(log, "failed to contact") {
 		t.Error(`leader logged "failed to contact", want it suppressed`)

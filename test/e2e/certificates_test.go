@@ -101,10 +101,10 @@ func TestCertificatesRotateWithoutDowntime(t *testing.T) {
 	client := &noretry.Client{Addr: c.Frontend, TLS: c.TLS, Timeout: harness.WaitTimeout}
 	resp, err := client.Do(http.MethodPut, "/kv/renewed", nil)
 	if err != nil {
-		t.Fatalf("PUT after renewal: %v", err)
+		t.Fatalf("PUT after renewing the certificates: %v", err)
 	}
 	if resp.Status != http.StatusOK {
-		t.Errorf("PUT after renewal: status = %d, want 200", resp.Status)
+		t.Errorf("PUT after renewing the certificates: status = %d, want 200", resp.Status)
 	}
 }
 

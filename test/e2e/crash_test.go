@@ -156,10 +156,10 @@ func TestPausedLeaderIsReplacedAfterTimeout(t *testing.T) {
 	c.WaitReady()
 	suspicions, elections := crashCounts(c, nil)
 	if suspicions != 0 {
-		t.Errorf("suspected crashes = %d, want 0", suspicions)
+		t.Errorf("the nodes suspected a crash %d times, want 0 because the leader was only paused", suspicions)
 	}
 	if elections != 0 {
-		t.Errorf("crash-triggered elections = %d, want 0", elections)
+		t.Errorf("crash detection started %d elections, want 0 because the leader was only paused", elections)
 	}
 }
 

@@ -73,7 +73,7 @@ func TestHungDiskDoesNotBlockCluster(t *testing.T) {
 	resp := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v")
 	wantOutcome(t, "write to the hung node", resp, http.StatusServiceUnavailable, "not-applied")
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
-		t.Errorf("dengine_node_disk_stuck = %v, %v; want 1", stuck, err)
+		t.Errorf("metric dengine_node_disk_stuck while the disk hangs = %v, %v; want 1", stuck, err)
 	}
 	w.waitForWrites(100)
 
@@ -174,7 +174,7 @@ func TestReleaseBuildOmitsFaultInjection(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := bytes.Contains(program, []byte(symbol)); got != p.want {
-			t.Errorf("dengine-node in %s: contains symbol %s = %v, want %v", p.dir, symbol, got, p.want)
+			t.Errorf("dengine-node binary in %s: fault injection symbol %s present = %v, want %v", p.dir, symbol, got, p.want)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestDoctorReportsInjectedProblems(t *testing.T) {
+func TestDoctorCommandReportsInjectedProblems(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: stableLeaderArgs})
 	file := filepath.Join(t.TempDir(), "answers.json")

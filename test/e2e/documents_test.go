@@ -14,7 +14,7 @@ import (
 )
 
 // Every message listed in docs/operating/troubleshooting.md must appear in the node's source code.
-func TestTroubleshootingMessagesExistInSource(t *testing.T) {
+func TestTroubleshootingGuideQuotesRealMessages(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/operating/troubleshooting.md")
 	if err != nil {
@@ -82,12 +82,12 @@ func TestTutorialCommandsWork(t *testing.T) {
 	doc.run()
 }
 
-func TestBalancerGuideCommandsWork(t *testing.T) {
+func TestCommandsInBalancerGuideWork(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/balancers.md").run()
 }
 
-func TestLocalClusterGuideCommandsWork(t *testing.T) {
+func TestCommandsInLocalClusterGuideWork(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/local-cluster.md").run()
 }
@@ -146,7 +146,7 @@ var (
 
 // The examples in the API reference must produce the responses shown, and each path must allow
 // exactly the methods listed.
-func TestAPIMatchesReference(t *testing.T) {
+func TestAPIBehavesAsDocumented(t *testing.T) {
 	t.Parallel()
 	for _, page := range []string{"api.md", "admin-api.md"} {
 		t.Run(page, func(t *testing.T) {
@@ -175,7 +175,7 @@ func checkAPI(t *testing.T, doc *document) {
 		name := doc.text[heading[2]:heading[3]]
 		routes := routeRE.FindAllStringSubmatch(doc.text[heading[1]:end], -1)
 		if (len(routes) > 0) != (sectionAddrs[name] != "") {
-			t.Errorf("section %q lists %d paths and its sectionAddrs entry is %q, want both or neither",
+			t.Errorf("section %q has %d documented paths and the address %q in sectionAddrs; each requires the other",
 				name, len(routes), sectionAddrs[name])
 		}
 

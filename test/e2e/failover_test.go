@@ -34,7 +34,7 @@ func TestFaultsAreInvisibleToClients(t *testing.T) {
 
 			row := measure(t, f, 1)
 			if row.HasErrors() {
-				t.Errorf("got %+v, want no failed requests, stale reads, or lost or duplicated writes", row)
+				t.Errorf("results during the fault = %+v, want no failed requests, stale reads, lost writes or duplicate writes", row)
 			}
 			if row.Writes == 0 {
 				t.Error("no writes were sent")
@@ -58,7 +58,7 @@ func TestFailoverBenchmarkDetectsDuplicateWrites(t *testing.T) {
 
 	row := measure(t, f, 2)
 	if row.Duplicated == 0 {
-		t.Errorf("no duplicate writes detected with deduplication disabled: %+v", row)
+		t.Errorf("the benchmark found no duplicate writes even though deduplication was disabled: %+v", row)
 	}
 	if row.Lost > 0 {
 		t.Errorf("lost writes = %d, want 0", row.Lost)

@@ -38,7 +38,7 @@ func TestConnectionFloodDoesNotBlockOtherClients(t *testing.T) {
 		for range files + 50 {
 			conn, err := attacker.Dial("tcp", port.idle)
 			if err != nil {
-				t.Fatalf("%s: %v", what, err)
+				t.Fatalf("opening a connection to flood %s: %v", what, err)
 			}
 			idle = append(idle, conn)
 		}

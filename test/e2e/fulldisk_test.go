@@ -96,7 +96,7 @@ func TestClusterSurvivesOneFullDisk(t *testing.T) {
 	wantDiskFullExit(t, full)
 	for range 5 {
 		if resp := f.write(); resp.Status != http.StatusOK {
-			t.Errorf("write with one full disk: got %+v, want status 200", resp)
+			t.Errorf("write while one node's disk is full: got %+v, want status 200", resp)
 		}
 	}
 
@@ -131,7 +131,7 @@ func TestFullDisksLoseNoAcknowledgedWrites(t *testing.T) {
 	harness.Eventually(t, "a write to be rejected while two of the three disks are full", func() error {
 		resp := f.write()
 		if resp.Status == http.StatusOK {
-			t.Fatalf("a minority acknowledged a write: %+v", resp)
+			t.Fatalf("a write was acknowledged after a majority of the nodes had exited: %+v", resp)
 		}
 		return matchStatus(resp, http.StatusServiceUnavailable)
 	})
@@ -156,7 +156,7 @@ func TestFullDisksLoseNoAcknowledgedWrites(t *testing.T) {
 
 // If there is space for the log but not for snapshots, the node must keep accepting writes. Failed
 // snapshots are logged, cleaned up and retried.
-func TestFullSnapshotDiskDoesNotBlockWrites(t *testing.T) {
+func TestWritesContinueWhenSnapshotsRunOutOfSpace(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	c := harness.Prepare(t, harness.Options{Nodes: 1, Faults: true, NodeArgs: []string{

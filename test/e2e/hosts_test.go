@@ -155,7 +155,7 @@ func (h *hosts) systemctl(host string, words []string) {
 		harness.Until(h.t, "the reload of "+name, func() bool { return reloads() > before })
 		return
 	default:
-		h.t.Fatalf("systemctl %s is not supported by the emulation", words)
+		h.t.Fatalf("the test's fake systemctl does not support %s", words)
 	}
 
 	if !slices.Contains(words, "--no-block") {

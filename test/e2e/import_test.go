@@ -11,7 +11,7 @@ import (
 )
 
 // The test replaces etcdctl with output recorded from etcd 3.4, so etcd need not be installed.
-func TestImportFromEtcd(t *testing.T) {
+func TestKeysCanBeImportedFromEtcd(t *testing.T) {
 	t.Parallel()
 	if _, err := harness.LookPath("jq"); err != nil {
 		harness.Skip(t, err)

@@ -11,7 +11,7 @@ import (
 
 // Running the same command line on every host must be enough to form a cluster, grow it and restore
 // it from a backup.
-func TestSameCommandOnEveryHostFormsCluster(t *testing.T) {
+func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	t.Parallel()
 	// The host named "other" has to identify itself by IP address.
 	addrs := map[string]string{"d-0": "10.0.0.1", "d-1": "10.0.0.2", "other": "10.0.0.3", "d-3": "10.0.0.4"}

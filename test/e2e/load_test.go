@@ -60,7 +60,7 @@ func (w *workload) checkFailures(failedNodes int) {
 	stats := w.Total()
 
 	if failed := stats.Writes - stats.Acked; stats.Unknown != failed {
-		w.c.T.Errorf("%d of %d failed writes had an unknown outcome, want all of them: %+v", stats.Unknown, failed, stats)
+		w.c.T.Errorf("only %d of %d failed writes had an unknown outcome, want no other kind of failure: %+v", stats.Unknown, failed, stats)
 	}
 	if limit := 2 * failedNodes * numWriters; stats.Unknown > limit {
 		w.c.T.Errorf("%d writes had an unknown outcome after %d node failures, want at most %d", stats.Unknown, failedNodes, limit)

@@ -183,7 +183,7 @@ func TestDashboardAndAlertsUseExistingMetrics(t *testing.T) {
 		if err := validateQuery(all, rule.Expr, rule.Annotations["summary"]); err != nil {
 			t.Errorf("alert %s: %v", rule.Alert, err)
 		}
-		// TestPackagedLinksResolve checks that the section exists.
+		// TestLinksInInstalledDocsResolve checks that the section exists.
 		if runbook := rule.Annotations["runbook"]; !strings.HasSuffix(runbook, "#"+strings.ToLower(rule.Alert)) {
 			t.Errorf("%s: runbook = %q, want a link to a section named after the alert", rule.Alert, runbook)
 		}
@@ -203,7 +203,7 @@ func TestDashboardAndAlertsUseExistingMetrics(t *testing.T) {
 }
 
 // Every alert needs a dashboard panel that mentions it and plots one of its metrics.
-func TestEachAlertHasAPanel(t *testing.T) {
+func TestEachAlertHasADashboardPanel(t *testing.T) {
 	t.Parallel()
 	metric := regexp.MustCompile(`\b(?:dengine_\w+|up)\b`)
 	panels := readPanels(t)
@@ -216,7 +216,7 @@ func TestEachAlertHasAPanel(t *testing.T) {
 		}
 		plotted := metric.FindString(panels[i].Targets[0].Expr)
 		if !slices.Contains(metric.FindAllString(rule.Expr, -1), plotted) {
-			t.Errorf("panel %q shows %s, which the alert %s does not use", panels[i].Title, plotted, rule.Alert)
+			t.Errorf("dashboard panel %q plots the metric %s, want a metric used by its alert %s", panels[i].Title, plotted, rule.Alert)
 		}
 	}
 }
@@ -321,7 +321,7 @@ tests:
       - { expr: %[2]q, eval_time: 4m, exp_samples: [{ labels: '{}', value: 0 }] }
 `
 
-func TestDashboardTilesHaveValuesWithoutLeaderOrTraffic(t *testing.T) {
+func TestDashboardShowsValuesForIdleOrLeaderlessCluster(t *testing.T) {
 	t.Parallel()
 	promtool, err := harness.LookPath("promtool")
 	if err != nil {

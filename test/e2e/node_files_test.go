@@ -50,7 +50,7 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 
 	for i, f := range files {
 		if diff := cmp.Diff(files[0].InitialCluster, f.InitialCluster); diff != "" {
-			t.Errorf("initial_cluster (-n1.toml +n%d.toml):\n%s", i+1, diff)
+			t.Errorf("initial_cluster differs between the sample configs (-n1.toml +n%d.toml):\n%s", i+1, diff)
 		}
 		if len(f.InitialCluster) != 3 {
 			t.Fatalf("n%d.toml lists %d nodes, want 3", i+1, len(f.InitialCluster))
@@ -60,7 +60,7 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 		want := []string{own.ID, own.HTTP, own.Health, own.Raft}
 		got := []string{f.ID, f.HTTPListen, f.HealthListen, f.RaftListen}
 		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("n%d.toml: ID and addresses (-initial_cluster +node settings):\n%s", i+1, diff)
+			t.Errorf("n%d.toml: the node's ID or addresses differ from its initial_cluster entry (-entry +node):\n%s", i+1, diff)
 		}
 		if f.DataDir != "data/"+f.ID {
 			t.Errorf("n%d.toml: data_dir = %q, want data/%s", i+1, f.DataDir, f.ID)
@@ -68,7 +68,7 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 	}
 }
 
-func TestCheckFlagPrintsSettingsAndSources(t *testing.T) {
+func TestCheckFlagPrintsEachSettingAndItsSource(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-node"), "--config", "testdata/n1.toml", "--check")
 	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.CleanEnv(t.TempDir())

@@ -35,7 +35,7 @@ func TestBashCompletesCommandsAndFlags(t *testing.T) {
 }
 
 // The OS packages must include the licence of every linked library.
-func TestPackageIncludesAllLicences(t *testing.T) {
+func TestOSPackageIncludesLicencesOfAllDependencies(t *testing.T) {
 	t.Parallel()
 	programs, root := harness.Programs(t), t.TempDir()
 	if out, err := exec.Command("../../deploy/package/layout.sh", root, programs).CombinedOutput(); err != nil {
@@ -56,14 +56,14 @@ func TestPackageIncludesAllLicences(t *testing.T) {
 		}
 		for _, library := range info.Deps {
 			if !strings.Contains(string(text), "==== "+library.Path+"@"+library.Version+": ") {
-				t.Errorf("%s links %s, but its licence is missing from the package", program, library.Path)
+				t.Errorf("%s depends on %s, whose licence is missing from the OS package", program, library.Path)
 			}
 		}
 	}
 }
 
 // Every environment variable in compose.yaml must be recognised by the container's program.
-func TestComposeSettingsAreRecognised(t *testing.T) {
+func TestDockerComposeFileUsesOnlyKnownSettings(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/container/compose.yaml")
 	if err != nil {
@@ -107,7 +107,7 @@ func TestComposeSettingsAreRecognised(t *testing.T) {
 
 // Every setting in the Kubernetes manifest, including the commented-out TLS and token settings,
 // must be recognised by one of the programs. test/kubernetes covers the rest of the manifest.
-func TestKubernetesSettingsAreRecognised(t *testing.T) {
+func TestKubernetesManifestUsesOnlyKnownSettings(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/kubernetes/dengine.yaml")
 	if err != nil {
@@ -132,6 +132,6 @@ func TestKubernetesSettingsAreRecognised(t *testing.T) {
 	}
 
 	if got, want := strings.Count(output, "# environment"), len(configMap.Data)+1; got != want {
-		t.Errorf("settings from the environment = %d, want %d:\n%s", got, want, output)
+		t.Errorf("the programs read %d settings from the environment, want %d:\n%s", got, want, output)
 	}
 }

@@ -122,7 +122,7 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 }
 
 // Three nodes started from the config files in testdata must elect a leader and replicate a write.
-func TestSampleConfigsFormCluster(t *testing.T) {
+func TestSampleConfigsProduceWorkingCluster(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used for its ports and HTTP client
@@ -264,7 +264,7 @@ func checkTLSUpgradeIgnored(c *harness.Cluster, frontend string) {
 	c.T.Helper()
 	resp := c.Do(http.MethodGet, "http://"+frontend+"/kv/nothing", "", "Connection: Upgrade", "Upgrade: TLS/1.2")
 	if resp.Status != http.StatusNotFound {
-		c.T.Errorf("a read that offers a TLS upgrade: status = %d, want 404", resp.Status)
+		c.T.Errorf("read with a TLS Upgrade header: status = %d, want 404", resp.Status)
 	}
 }
 
@@ -316,7 +316,7 @@ func checkFailover(c *harness.Cluster, proxy proxyConfig, frontend string) {
 			c.T.Errorf("a read failed: %s", reason)
 		}
 		if !unknownOutcomeRE.MatchString(reason) && !notAppliedRE.MatchString(reason) {
-			c.T.Errorf("client error does not report the write's outcome: %s", reason)
+			c.T.Errorf("the error for a failed write does not say whether it was applied: %s", reason)
 		}
 	}
 }

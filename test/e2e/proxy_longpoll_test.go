@@ -17,10 +17,10 @@ type slowRead struct {
 	wantStatus int  // 200 means that the proxy retried the read
 }
 
-// TestProxiesWaitOnlyForLongPolls checks that a proxy gives a long poll its full time, without
+// TestProxiesExtendTimeoutOnlyForLongPolls checks that a proxy gives a long poll its full time, without
 // giving up its retries or waiting as long for other reads. It takes 25 s but is idle, so all
 // proxies run side by side, regardless of -parallel.
-func TestProxiesWaitOnlyForLongPolls(t *testing.T) {
+func TestProxiesExtendTimeoutOnlyForLongPolls(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("waits for the longest long poll")

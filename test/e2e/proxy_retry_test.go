@@ -79,10 +79,10 @@ func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	resp = c.Do(http.MethodPut, url, "x")
 	seen = nodes.reset()
 	if outcome := resp.Header.Get("Dengine-Outcome"); outcome != "unknown" {
-		t.Errorf("write after running out of keys: outcome = %q, want unknown", outcome)
+		t.Errorf("write after the proxy ran out of idempotency keys: outcome = %q, want unknown", outcome)
 	}
 	if diff := cmp.Diff([]string{"PUT /kv/x"}, seen); diff != "" {
-		t.Errorf("requests received after running out of keys (-want +got):\n%s", diff)
+		t.Errorf("requests that reached the nodes after the proxy ran out of idempotency keys (-want +got):\n%s", diff)
 	}
 }
 
@@ -105,11 +105,11 @@ func checkDroppedRequests(t *testing.T, proxy proxyConfig, nodes *fakeNodes, cli
 		case err != nil && proxy.closesClients && keepAlive:
 			// A closed connection also tells the client that the outcome is unknown.
 		case err != nil:
-			t.Errorf("%s: got %v, want a response", method, err)
+			t.Errorf("node dropped a %s request: got %v, want a response from the proxy", method, err)
 		case status != http.StatusBadGateway:
-			t.Errorf("%s: status = %d, want 502", method, status)
+			t.Errorf("node dropped a %s request: proxy returned status %d, want 502", method, status)
 		case proxy.tuned && outcome != "unknown":
-			t.Errorf("%s: outcome = %q, want unknown", method, outcome)
+			t.Errorf("node dropped a %s request: proxy reported outcome %q, want unknown", method, outcome)
 		}
 	}
 
@@ -118,12 +118,12 @@ func checkDroppedRequests(t *testing.T, proxy proxyConfig, nodes *fakeNodes, cli
 	}
 	status, _, err := doRequest(client, http.MethodGet, frontend+"/kv/x")
 	if err != nil {
-		t.Errorf("dropped read: %v", err)
+		t.Errorf("node dropped a GET request: got %v, want a response from the proxy", err)
 	} else if status != http.StatusOK {
-		t.Errorf("dropped read: status = %d, want 200 from the retry", status)
+		t.Errorf("node dropped a GET request: proxy returned status %d, want 200 after a retry", status)
 	}
 	if seen := nodes.reset(); len(seen) != 2 {
-		t.Errorf("dropped read: nodes received %q, want two attempts", seen)
+		t.Errorf("node dropped a GET request: proxy sent %q, want two attempts", seen)
 	}
 }
 

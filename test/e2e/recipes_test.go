@@ -20,7 +20,7 @@ var (
 // Run all the recipes in docs/guides/recipes.md concurrently, on a cluster built from the Go
 // recipe. The leader is killed just before each recipe's last command, while the other recipes are
 // still running.
-func TestRecipesSurviveFailover(t *testing.T) {
+func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/guides/recipes.md")
 	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // remap shop.py's port

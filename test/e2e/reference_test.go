@@ -98,7 +98,7 @@ func TestReferenceHelpFitsTerminal(t *testing.T) {
 				t.Errorf("%s: help line is %d columns wide, want at most 100:\n%s", program, width, line)
 			}
 			if strings.Contains(line, " VALUE  ") {
-				t.Errorf("%s: flag uses the generic VALUE placeholder:\n%s", program, line)
+				t.Errorf("%s: the help calls a flag's argument VALUE, want a descriptive name:\n%s", program, line)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // A leader that has lost its majority must still exit on SIGTERM and respond to in-flight writes.
-func TestLeaderShutsDownWithoutMajority(t *testing.T) {
+func TestLeaderCanStopCleanlyAfterLosingQuorum(t *testing.T) {
 	t.Parallel()
 	// Use a long timeout so that the node is still the leader when we stop it.
 	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "3s"}})
@@ -24,7 +24,7 @@ func TestLeaderShutsDownWithoutMajority(t *testing.T) {
 	go func() {
 		resp, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
-			t.Errorf("in-flight write: got %v, want a response", err)
+			t.Errorf("a write pending at the leader's shutdown failed with %v, want an HTTP response", err)
 		}
 		response <- resp
 	}()
@@ -40,7 +40,7 @@ func TestLeaderShutsDownWithoutMajority(t *testing.T) {
 // On shutdown, the leader must commit its pending entries before transferring leadership, or their
 // outcome would be unknown. We slow down all but one follower so that only the successor has those
 // entries at first.
-func TestShutdownCommitsInFlightWritesBeforeTransfer(t *testing.T) {
+func TestLeaderCommitsPendingWritesBeforeShuttingDown(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, Faults: true, NodeArgs: stableLeaderArgs})
 	leader := c.Leader()
@@ -59,7 +59,7 @@ func TestShutdownCommitsInFlightWritesBeforeTransfer(t *testing.T) {
 			rejected += n
 		}
 		if strings.HasPrefix(reason, "write: 5") && !notAppliedRE.MatchString(reason) {
-			t.Errorf("client error = %q, want outcome not-applied", reason)
+			t.Errorf("a write failed with %q during the leader's shutdown, want the outcome not-applied", reason)
 		}
 	}
 	if rejected == 0 {

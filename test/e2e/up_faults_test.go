@@ -14,7 +14,7 @@ import (
 
 // Partitioning and then killing the leader must not cause client errors or lost writes. A client on
 // the isolated side of the partition is told that there is no leader.
-func TestUpFaultsCauseNoClientErrors(t *testing.T) {
+func TestLocalClusterHidesLeaderFailuresFromClients(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
 	u := startUpCluster(t, "--faults")
@@ -34,7 +34,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 	)
 	m := partitionRE.FindStringSubmatch(out)
 	if m == nil {
-		t.Fatalf("partition leader printed %q, want the isolated node's name and address", out)
+		t.Fatalf("'dengine-up partition leader' printed %q, want the isolated node's name and address", out)
 	}
 	u.WaitForLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d is the leader|no leader yet)`)
 
@@ -48,7 +48,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 		t.Errorf("eventually consistent read from %s = %s, want alice", m[1], got)
 	}
 	if got := u.runExample("write"); !strings.Contains(got, "200 OK") {
-		t.Errorf("a write through the balancer: got %s, want 200 OK", got)
+		t.Errorf("write through the balancer during the partition: got %s, want 200 OK", got)
 	}
 
 	u.run("heal")
@@ -81,7 +81,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 		Writes           struct{ Acknowledged, Lost, Doubled int }
 	}
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil {
-		t.Fatalf("parse load summary: %v\n%s", err, loadOutput.String())
+		t.Fatalf("parsing the output of 'dengine-up load': %v\n%s", err, loadOutput.String())
 	}
 	if total.Errors > 0 {
 		t.Errorf("failed requests = %d, want 0:\n%s", total.Errors, loadOutput.String())
@@ -99,7 +99,7 @@ func TestUpFaultsCauseNoClientErrors(t *testing.T) {
 }
 
 // The demo must show that no requests fail and no writes are lost behind dengine-lb.
-func TestUpDemoReportsNoFailures(t *testing.T) {
+func TestDemoCommandReportsNoFailedRequests(t *testing.T) {
 	t.Parallel()
 	out, err := harness.NewLauncher(t, harness.Programs(t)).Command("demo", "--kills", "1").CombinedOutput()
 	if err != nil {

@@ -84,7 +84,7 @@ func (u upCluster) run(args string) string {
 
 // Change a cluster's membership with dengine-up, check that it survives a restart, and then start a
 // new cluster from a backup.
-func TestUpChangesMembership(t *testing.T) {
+func TestLocalClusterSupportsMembershipChanges(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	data := filepath.Join(dir, "data")
@@ -148,7 +148,7 @@ func TestUpChangesMembership(t *testing.T) {
 
 // With --tls, every port must require TLS and the printed example commands must work with either
 // balancer.
-func TestUpEnforcesTLS(t *testing.T) {
+func TestLocalClusterWithTLSRejectsPlaintext(t *testing.T) {
 	t.Parallel()
 	for _, balancer := range []string{"dengine", "haproxy"} {
 		t.Run(balancer, func(t *testing.T) {
@@ -156,7 +156,7 @@ func TestUpEnforcesTLS(t *testing.T) {
 			u := startUpCluster(t, "--tls", "--nodes", "1", "--lb", balancer)
 			u.runExample("write")
 			if out := u.runExample("read"); !strings.Contains(out, `{"value":"alice"}`) {
-				t.Errorf("read: got %s, want the value alice", out)
+				t.Errorf("read over TLS returned %s, want the value alice", out)
 			}
 
 			address := regexp.MustCompile(`localhost:\d+`).FindString(u.Row("read"))
@@ -169,10 +169,10 @@ func TestUpEnforcesTLS(t *testing.T) {
 			}
 
 			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and is now a voter") {
-				t.Errorf("add did not report that n2 became a voter:\n%s", out)
+				t.Errorf("'dengine-up add' did not report that n2 became a voter:\n%s", out)
 			}
 			if out := u.run("load --for 1s"); !strings.Contains(out, "all applied exactly once") {
-				t.Errorf("load did not report that all writes were applied exactly once:\n%s", out)
+				t.Errorf("'dengine-up load' did not report that all writes were applied exactly once:\n%s", out)
 			}
 			u.Down()
 		})

@@ -21,7 +21,7 @@ const (
 
 // Upgrade the nodes one at a time under load, without failing any writes. Regardless of which node
 // is the leader, "add" must be rejected until every member has been upgraded.
-func TestRollingUpgrade(t *testing.T) {
+func TestRollingUpgradeCausesNoFailedWrites(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{
 		Faults:   true,
@@ -131,13 +131,13 @@ func checkAddRejected(c *harness.Cluster, older []*harness.Process) {
 		err := admin.NewClient(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var adminErr *admin.Error
 		if !errors.As(err, &adminErr) {
-			c.T.Fatalf("Add(n4) = %v, want it rejected because %q", err, names)
+			c.T.Fatalf("adding n4 during the upgrade: got %v, want it rejected because %q", err, names)
 		}
 		if adminErr.Code != "old_versions" {
 			return err // on a busy machine, there may briefly be no leader
 		}
 		if want := ": " + strings.Join(names, ", ") + "; "; !strings.Contains(err.Error(), want) {
-			c.T.Fatalf("Add(n4) = %v, want an error containing %q", err, want)
+			c.T.Fatalf("adding n4 during the upgrade: got %v, want an error containing %q", err, want)
 		}
 		return nil
 	})

@@ -242,7 +242,7 @@ func restoreBackup(t *testing.T, c *harness.Cluster) {
 // Go and Python watchers must only see states that really existed, and must converge on the final
 // one. Set DENGINE_TEST_WATCHERS to run more watchers, such as 100. The leader is killed once for
 // every ten watchers.
-func TestWatchersSeeOnlyRealStates(t *testing.T) {
+func TestWatchersSeeOnlyStatesThatReallyExisted(t *testing.T) {
 	t.Parallel()
 	python, err := harness.LookPath("python3")
 	if err != nil {
@@ -296,7 +296,7 @@ func TestWatchersSeeOnlyRealStates(t *testing.T) {
 	follower.Start()
 	waitForStep(turnWheel(t, writer, 10))
 	if wc.tooOld.Load() == tooOld {
-		t.Error("no watcher received too_old from the node that installed a snapshot")
+		t.Error("no watcher received a too_old error, want one from the node that installed a snapshot")
 	}
 
 	wc.restored.Store(true)
@@ -386,7 +386,7 @@ func BenchmarkOneChange(b *testing.B) {
 		read("&wait=25s&since=" + page.Since)
 		wg.Wait()
 		if len(page.Items) != 1 {
-			b.Fatalf("got %d changes, want 1", len(page.Items))
+			b.Fatalf("the response lists %d changes, want 1", len(page.Items))
 		}
 	})
 

@@ -8,28 +8,28 @@ import (
 	"github.com/dengine/dengine/internal/loadgen"
 )
 
-func TestCheckLimitsRecordsExceededLimits(t *testing.T) {
+func TestStallsThatExceedLimitAreReported(t *testing.T) {
 	t.Parallel()
 	r := Row{StallP50: 50, StallMax: 120}
 	r.CheckLimits(Limit{P50: 40 * time.Millisecond, Max: 200 * time.Millisecond}, nil)
 	if len(r.Exceeded) != 1 || !strings.Contains(r.Exceeded[0], "p50") {
-		t.Errorf("median stall too long: exceeded limits = %q, want only the p50 limit", r.Exceeded)
+		t.Errorf("with a median stall above its limit, exceeded limits = %q, want only p50", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
 	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 60})
 	if len(r.Exceeded) != 1 {
-		t.Errorf("stall 60 ms longer than the control: exceeded limits = %q, want exactly one", r.Exceeded)
+		t.Errorf("with a stall 60 ms above the baseline (50 ms allowed), exceeded limits = %q, want exactly one", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
 	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 80})
 	if len(r.Exceeded) != 0 {
-		t.Errorf("stall 40 ms longer than the control: exceeded limits = %q, want none", r.Exceeded)
+		t.Errorf("with a stall 40 ms above the baseline (50 ms allowed), exceeded limits = %q, want none", r.Exceeded)
 	}
 }
 
-func TestTableShowsSlowestSyncDuringLongestStall(t *testing.T) {
+func TestReportShowsDiskLatencyDuringLongestStall(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	between := func(from, to time.Duration) span {

@@ -69,7 +69,7 @@ func (r *fakeT) Helper()               {}
 func (r *fakeT) Errorf(string, ...any) { r.failed = true }
 
 // CheckRequests must fail if a server mistakes a request's body for another request.
-func TestCheckRequestsDetectsSmuggling(t *testing.T) {
+func TestRequestSmugglingIsDetected(t *testing.T) {
 	t.Parallel()
 	in := []byte("PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 32\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\n\r\n....")
 	complete := fuzzing.Request{Method: "PUT", Target: "/a", Host: "x", Body: in[len(in)-32:]}
@@ -86,7 +86,7 @@ func TestCheckRequestsDetectsSmuggling(t *testing.T) {
 	} {
 		r := new(fakeT)
 		if fuzzing.CheckRequests(r, in, c.got); r.failed != c.wantFail {
-			t.Errorf("CheckRequests(%+v): failed = %v, want %v", c.got, r.failed, c.wantFail)
+			t.Errorf("server parsed the input as %+v: smuggling reported = %v, want %v", c.got, r.failed, c.wantFail)
 		}
 	}
 }

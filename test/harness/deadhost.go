@@ -20,7 +20,7 @@ func (p *Process) KillHost() {
 	err := p.blackholeSockets()
 	p.Kill()
 	if err != nil {
-		p.t.Fatalf("blackhole %s's sockets: %v", p.Name, err)
+		p.t.Fatalf("making %s's sockets drop all packets: %v", p.Name, err)
 	}
 }
 

@@ -17,14 +17,14 @@ import (
 const echoAddrEnv = "HARNESS_TEST_ECHO"
 
 // With a plain SIGKILL, the kernel would immediately close the connection and refuse new ones.
-func TestDeadHostIsSilent(t *testing.T) {
+func TestConnectionsToDeadHostTimeOut(t *testing.T) {
 	if addr := os.Getenv(echoAddrEnv); addr != "" {
 		serveEcho(t, addr)
 	}
 	t.Parallel()
 
 	addr := harness.FreePorts(t, 1)[0]
-	p := harness.StartProcess(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAddrEnv+"="+addr)
+	p := harness.StartProcess(t, "", os.Args[0], []string{"-test.run", "^TestConnectionsToDeadHostTimeOut$"}, echoAddrEnv+"="+addr)
 	harness.WaitForPort(t, "the echo server", addr)
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -45,16 +45,16 @@ func TestDeadHostIsSilent(t *testing.T) {
 	p.KillHost()
 	const timeout = 50 * time.Millisecond
 	if err := echo(timeout); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("echo on existing connection: got %v, want a timeout", err)
+		t.Errorf("using an open connection to the dead host: got %v, want a timeout", err)
 	}
 	if _, err := net.DialTimeout("tcp", addr, timeout); !os.IsTimeout(err) {
-		t.Errorf("dial: got %v, want a timeout", err)
+		t.Errorf("connecting to the dead host: got %v, want a timeout", err)
 	}
 
 	p.Start()
 	harness.WaitForPort(t, "the echo server", addr)
 	if err := echo(harness.WaitTimeout); !errors.Is(err, syscall.ECONNRESET) {
-		t.Errorf("echo on old connection after restart: got %v, want ECONNRESET", err)
+		t.Errorf("using the old connection after the host restarted: got %v, want ECONNRESET", err)
 	}
 }
 

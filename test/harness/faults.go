@@ -48,7 +48,7 @@ func (p *Process) updateFaults(change func(lines []string) []string) {
 	defer p.faults.mu.Unlock()
 	p.faults.lines = change(p.faults.lines)
 	if err := p.writeFaults(); err != nil {
-		p.t.Fatalf("write faults %q for %s: %v", p.faults.lines, p.Name, err)
+		p.t.Fatalf("injecting faults %q into %s: %v", p.faults.lines, p.Name, err)
 	}
 }
 

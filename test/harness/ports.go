@@ -35,7 +35,7 @@ func FreeOffset(t T, n int, bases ...int) int {
 			return offset
 		}
 	}
-	t.Fatalf("find a free offset for base ports %v (%d ports each): %v", bases, n, err)
+	t.Fatalf("finding free port ranges at a common offset from %v (%d ports each): %v", bases, n, err)
 	return 0
 }
 

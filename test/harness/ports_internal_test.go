@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/internal/network/freeport"
 )
 
-func TestFreeOffsetReservesPorts(t *testing.T) {
+func TestAllocatedPortsCannotBeReservedAgain(t *testing.T) {
 	t.Parallel()
 	offset := FreeOffset(t, 3, 8080, 9080)
 

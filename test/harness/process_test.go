@@ -20,7 +20,7 @@ import (
 // directory and then block.
 const parentDirEnv = "HARNESS_TEST_PARENT"
 
-func TestChildrenDieWithTheirParent(t *testing.T) {
+func TestChildProcessesDieWithTheirParent(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux kills a child when its parent exits")
 	}
@@ -31,7 +31,7 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	t.Parallel()
 
 	dir := t.TempDir()
-	parent := exec.Command(os.Args[0], "-test.run", "^TestChildrenDieWithTheirParent$")
+	parent := exec.Command(os.Args[0], "-test.run", "^TestChildProcessesDieWithTheirParent$")
 	parent.Env = append(os.Environ(), parentDirEnv+"="+dir)
 	if err := parent.Start(); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestChildrenDieWithTheirParent(t *testing.T) {
 	})
 }
 
-func TestFailedProgramRunsCleanups(t *testing.T) {
+func TestCleanupsRunEvenIfProgramFails(t *testing.T) {
 	var out bytes.Buffer
 	var order []string
 	var dir string
@@ -71,16 +71,16 @@ func TestFailedProgramRunsCleanups(t *testing.T) {
 			p.Fatalf("broke at %d", 7)
 		})
 		if want := "broke at 7"; failure != want {
-			t.Errorf("Run() = %q, want %q", failure, want)
+			t.Errorf("Run returned the failure message %q, want %q", failure, want)
 		}
 		if p.Failed() {
-			t.Error("a failure inside Run also failed the parent Program")
+			t.Error("a failed subtask marked its parent Program as failed, want the parent unaffected")
 		}
 		p.Errorf("deliberate failure")
 	})
 
 	if code != 1 {
-		t.Errorf("exit code = %d, want 1", code)
+		t.Errorf("exit code of a failed program = %d, want 1", code)
 	}
 	if got, want := strings.Join(order, " "), "inner outer"; got != want {
 		t.Errorf("cleanup order = %q, want %q", got, want)
@@ -109,7 +109,7 @@ func TestInterruptStopsChildProcesses(t *testing.T) {
 
 	child := <-started
 	if code != 130 {
-		t.Errorf("exit code = %d, want 130", code)
+		t.Errorf("exit code after SIGTERM = %d, want 130", code)
 	}
 	if child.Running() {
 		t.Error("child is still running after Main returned")

@@ -40,7 +40,7 @@ func TestRelayStopsListeningBeforeClosingConnections(t *testing.T) {
 			t.Fatal("read succeeded after the node was killed, want an error")
 		}
 		if newConn, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
-			t.Errorf("dial killed node %s: got %v, want ECONNREFUSED", p.Name, err)
+			t.Errorf("connecting to %s after it was killed: got %v, want ECONNREFUSED", p.Name, err)
 			if err == nil {
 				newConn.Close()
 			}

@@ -30,7 +30,7 @@ func run(t *testing.T, d *powerdisk.Disk, script string) string {
 const listFiles = `for f in $(find . -type f | sort); do printf '%s=%s ' "${f#./}" "$(cat $f)"; done`
 
 // In these scripts, "sync FILE" calls fsync on FILE.
-func TestCutKeepsWhatPOSIXGuarantees(t *testing.T) {
+func TestPowerCutKeepsOnlyWhatPOSIXGuarantees(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 
@@ -55,7 +55,7 @@ func TestCutKeepsWhatPOSIXGuarantees(t *testing.T) {
 	}
 }
 
-func TestCutTearsWrites(t *testing.T) {
+func TestPowerCutCanLeaveTornWrites(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
@@ -73,7 +73,7 @@ func TestCutTearsWrites(t *testing.T) {
 	}
 }
 
-func TestFreezeAtBlocksSelectedOperation(t *testing.T) {
+func TestDiskCanBeFrozenAtChosenOperation(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	d := powerdisk.New(t)
@@ -89,7 +89,7 @@ func TestFreezeAtBlocksSelectedOperation(t *testing.T) {
 	d.Thaw()
 
 	if got, want := run(t, d, listFiles), "a=1 b=1 "; got != want {
-		t.Errorf("files written before the freeze = %q, want %q", got, want)
+		t.Errorf("files written before the disk froze = %q, want %q", got, want)
 	}
 }
 
@@ -104,6 +104,6 @@ func TestFailedSyncLeavesWriteInPageCache(t *testing.T) {
 	got := run(t, d, "echo 2 1<>a; sync a 2>/dev/null || echo failed; sync a; cat a; "+
 		"dd if=a iflag=nocache count=0 status=none; cat a")
 	if want := "failed\n2\n1\n"; got != want {
-		t.Errorf("output = %q, want %q", got, want)
+		t.Errorf("script printed %q, want %q (a failed sync, the cached value, then the value on disk)", got, want)
 	}
 }

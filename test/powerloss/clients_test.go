@@ -163,7 +163,8 @@ func (c *cluster) startAndCheck(nodes ...node) {
 			item, found := items[smallKey(n)]
 			intact := item.Value == smallValue(n) && item.Writes == 1
 			if outcome == noretry.Acked && !intact {
-				c.t.Fatalf("acknowledged write %d: %s has %+v, want %q written once", n, p.Name, item, smallValue(n))
+				c.t.Fatalf("write %d was acknowledged, but %s has %+v, want the value %q written exactly once",
+					n, p.Name, item, smallValue(n))
 			}
 			if outcome == noretry.NotApplied && found {
 				c.t.Fatalf("write %d was reported as not applied, but is present on %s", n, p.Name)
@@ -188,7 +189,7 @@ func (c *cluster) checkLargeValue(p node) {
 	number, _, _ := strings.Cut(resp.Body, " ")
 	n, _ := strconv.Atoi(number) // 0 if the key is missing
 	if n < c.clients.lastLargeAcked {
-		c.t.Fatalf("%s has large write %d, want acknowledged write %d or later", p.Name, n, c.clients.lastLargeAcked)
+		c.t.Fatalf("the large value on %s is from write %d, but the later write %d was acknowledged", p.Name, n, c.clients.lastLargeAcked)
 	}
 	if want := largeValue(n); resp.Body != want {
 		c.t.Fatalf("large write %d is corrupt on %s (read %d bytes, wrote %d)", n, p.Name, len(resp.Body), len(want))

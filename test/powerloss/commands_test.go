@@ -21,7 +21,7 @@ import (
 
 // If the power is cut at any point during "dengine-node certs", rerunning the command must succeed
 // and keep any existing CA. Once the command has succeeded, its output must be durable.
-func TestCertsSurvivePowerCut(t *testing.T) {
+func TestCertsCommandCanBeRerunAfterPowerCut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	program := filepath.Join(harness.FaultyPrograms(t), "dengine-node")
@@ -41,7 +41,7 @@ func TestCertsSurvivePowerCut(t *testing.T) {
 			dir := filepath.Join(disk.Path(), fmt.Sprint(tt.name, step), "certs")
 			issue := func() {
 				if out, err := exec.Command(program, "certs", "--out", dir, "n1").CombinedOutput(); err != nil {
-					t.Fatalf("%s, cut at operation %d: certs failed: %v: %s", tt.name, step, err, out)
+					t.Fatalf("%s, power cut at disk operation %d: the certs command failed: %v: %s", tt.name, step, err, out)
 				}
 			}
 			if tt.hasCA {
@@ -62,11 +62,11 @@ func TestCertsSurvivePowerCut(t *testing.T) {
 			issue()
 			_, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
 			if err != nil {
-				t.Fatalf("%s, cut at operation %d: loading the new certificate: %v", tt.name, step, err)
+				t.Fatalf("%s, power cut at disk operation %d: loading the new certificate: %v", tt.name, step, err)
 			}
 			cas, _ := os.ReadFile(filepath.Join(dir, "ca.crt"))
 			if !bytes.Contains(cas, oldCA) {
-				t.Fatalf("%s, cut at operation %d: ca.crt no longer contains the old CA", tt.name, step)
+				t.Fatalf("%s, power cut at disk operation %d: ca.crt no longer contains the old CA", tt.name, step)
 			}
 		}
 	}
@@ -89,7 +89,7 @@ func wantDurable(t *testing.T, disk *powerdisk.Disk, dir string) {
 }
 
 // After a power cut, dengine-up must restart the same nodes with their data intact.
-func TestLauncherSurvivesPowerCut(t *testing.T) {
+func TestLocalClusterSurvivesPowerCut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	disk := powerdisk.New(t)

@@ -48,7 +48,7 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func TestLoadCPUIncludesExitedChildren(t *testing.T) {
+func TestCPUTimeIncludesExitedChildProcesses(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done")
 	var err error
@@ -63,7 +63,7 @@ func TestLoadCPUIncludesExitedChildren(t *testing.T) {
 	}
 }
 
-func TestWithChildrenListsRunningChildren(t *testing.T) {
+func TestProcessListIncludesChildrenUntilTheyExit(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("cat")
 	stdin, err := child.StdinPipe()
@@ -108,7 +108,7 @@ func TestWithChildrenListsRunningChildren(t *testing.T) {
 	}
 }
 
-func TestResidentGrowsWhenMemoryIsTouched(t *testing.T) {
+func TestResidentMemoryGrowsWhenPagesAreTouched(t *testing.T) {
 	const size = 64 << 20
 	before, err := procstat.Resident(os.Getpid())
 	if err != nil {
@@ -132,7 +132,7 @@ func TestResidentGrowsWhenMemoryIsTouched(t *testing.T) {
 		t.Fatal(err)
 	}
 	if twice < after*3/2 {
-		t.Errorf("Resident(pid, pid) = %d, want about %d", twice, 2*after)
+		t.Errorf("resident memory with the same process listed twice = %d, want about %d", twice, 2*after)
 	}
 
 	if _, err := procstat.Resident(1 << 30); err == nil {

@@ -15,7 +15,7 @@ import (
 
 // docs/reference must list every path and error code used by dengine-node and dengine-lb, and no
 // obsolete codes. Those that only the balancer sees are documented in httpapi/DESIGN.md instead.
-func TestCodesAndPathsAreDocumented(t *testing.T) {
+func TestErrorCodesAndAPIPathsAreDocumented(t *testing.T) {
 	t.Parallel()
 	doc := ""
 	for _, file := range []string{

@@ -173,7 +173,7 @@ func TestDocsHaveNoStaleReferences(t *testing.T) {
 
 // docs/internals/upstream.md describes specific library versions. This test is a reminder to review
 // it after upgrading a dependency.
-func TestUpstreamDocMatchesGoMod(t *testing.T) {
+func TestDocumentedLibraryVersionsMatchGoMod(t *testing.T) {
 	t.Parallel()
 	doc, err := os.ReadFile("../../docs/internals/upstream.md")
 	if err != nil {

@@ -42,7 +42,7 @@ func TestFilesAreWrittenDurably(t *testing.T) {
 
 	for file := range unsyncedAllowed {
 		if calls[file] == 0 {
-			t.Errorf("%s no longer contains an unsynced call; remove it from unsyncedAllowed", file)
+			t.Errorf("%s no longer writes files without syncing them; remove it from unsyncedAllowed", file)
 		}
 	}
 }

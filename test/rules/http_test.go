@@ -29,7 +29,7 @@ var httpRules = []struct {
 		"fasthttp's clients retry requests and do not report whether a request was sent: use package pool"},
 }
 
-func TestNoBannedHTTPCalls(t *testing.T) {
+func TestProductionCodeAvoidsBannedHTTPFunctions(t *testing.T) {
 	productionRE := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http|protocol|network/sock)|healthcheck)/`)
 	for _, rule := range httpRules {
 		if !rule.forbidden.MatchString(rule.example) {

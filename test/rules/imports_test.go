@@ -131,7 +131,7 @@ type pkg struct {
 	TestImports, XTestImports []string
 }
 
-func TestImports(t *testing.T) {
+func TestPackagesHaveNoForbiddenDependencies(t *testing.T) {
 	t.Parallel()
 	packages := listPackages(t)
 
@@ -158,7 +158,7 @@ func TestImports(t *testing.T) {
 // Some of our workarounds rely on the internals of a specific hashicorp/raft version; see
 // node/internal/consensus/DESIGN.md. Confining the library to two directories limits the impact of
 // an upgrade, and lets people work on the rest of the node without knowing Raft.
-func TestOnlyConsensusAndDiskImportRaft(t *testing.T) {
+func TestOnlyConsensusAndDiskPackagesImportRaft(t *testing.T) {
 	t.Parallel()
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module)
@@ -167,7 +167,7 @@ func TestOnlyConsensusAndDiskImportRaft(t *testing.T) {
 		}
 		for _, imported := range p.Imports {
 			if strings.HasPrefix(imported, raft) {
-				t.Errorf("%s imports %s, which is restricted to consensus and disk; use consensus.Group instead", name, imported)
+				t.Errorf("%s imports %s, which only the consensus and disk packages may do; use consensus.Group instead", name, imported)
 			}
 		}
 	}

@@ -36,13 +36,14 @@ func TestPackagesImportOnlyLowerLayers(t *testing.T) {
 
 		position := slices.Index(names, name)
 		if position < 0 {
-			t.Errorf("%s/internal/%s is missing from layers; add it after the packages that it imports", program, name)
+			t.Errorf("%s/internal/%s is missing from the layers list; add it after the packages that it imports", program, name)
 			continue
 		}
 
 		for _, d := range p.Imports {
 			if imported, ok := strings.CutPrefix(d, module+program+"/internal/"); ok && slices.Index(names, imported) >= position {
-				t.Errorf("%s/internal/%s imports %s, which comes after it in layers", program, name, imported)
+				t.Errorf("%s/internal/%s imports %s, but may only import packages that precede it in the layers list",
+					program, name, imported)
 			}
 		}
 	}

@@ -34,7 +34,7 @@ func TestMarkdownLinksResolve(t *testing.T) {
 
 // Links must also resolve within the documents installed by the OS package. This includes links
 // from the alert rules and systemd units.
-func TestPackagedLinksResolve(t *testing.T) {
+func TestLinksInInstalledDocsResolve(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	out, err := exec.Command("../../deploy/package/documents.sh", dir).CombinedOutput()

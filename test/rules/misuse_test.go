@@ -15,7 +15,7 @@ import (
 
 // When a required argument such as the context is nil, public functions must return an error or
 // panic with a helpful message instead of dereferencing it.
-func TestNilArgumentsAreNotDereferenced(t *testing.T) {
+func TestPublicAPIDoesNotDereferenceNilArguments(t *testing.T) {
 	t.Parallel()
 	lbConfig := lb.DefaultConfig()
 	lbConfig.Listen, lbConfig.AdminListen = "127.0.0.1:0", "127.0.0.1:0"

@@ -18,7 +18,7 @@ var (
 )
 
 // "go test" succeeds when -run matches nothing, so renaming a test could silently disable it.
-func TestRunPatternsMatchExistingTests(t *testing.T) {
+func TestScriptsSelectOnlyTestsThatExist(t *testing.T) {
 	t.Parallel()
 	eachFile(t, func(file string, text []byte) {
 		if ext := path.Ext(file); ext == ".go" || ext == ".md" {
@@ -34,7 +34,7 @@ func TestRunPatternsMatchExistingTests(t *testing.T) {
 		if file == "Makefile" {
 			list := essentialTests.FindString(string(text))
 			if list == "" {
-				t.Error("Makefile does not define ESSENTIAL")
+				t.Error("the Makefile does not define ESSENTIAL, the list of essential tests")
 			}
 			packages := packageArgument.FindAllString(essentialPackages.FindString(string(text)), -1)
 			for _, name := range selectedTest.FindAllString(list, -1) {
@@ -66,5 +66,5 @@ func checkTestExists(t *testing.T, script, pattern string, packages []string) {
 		}
 	}
 
-	t.Errorf("%s selects %s, which matches no test in %v", script, pattern, packages)
+	t.Errorf("%s uses the test pattern %s, which matches no test in %v", script, pattern, packages)
 }

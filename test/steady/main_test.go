@@ -18,7 +18,7 @@ func TestReportPrintsResultsAndEnforcesLimits(t *testing.T) {
 
 	var out strings.Builder
 	if err := report(&out, overload, []failover.OverloadResult{idle, active}); err != nil {
-		t.Errorf("report failed for results within the limits: %v", err)
+		t.Errorf("report() returned an error although all results were within their limits: %v", err)
 	}
 	for _, want := range []string{
 		"| idle | 1 | 2 | 2.0 % |",
@@ -33,13 +33,13 @@ func TestReportPrintsResultsAndEnforcesLimits(t *testing.T) {
 	unready := failover.OverloadResult{Cluster: "idle", NotReady: []string{"no leader is known"}}
 	err := report(&out, overload, []failover.OverloadResult{unready})
 	if err == nil || !strings.Contains(err.Error(), "no leader is known") {
-		t.Errorf("report error = %v, want it to include the /readyz response", err)
+		t.Errorf("report() for a cluster that was not ready = %v, want an error quoting the /readyz response", err)
 	}
 
 	active.Elections, idle.Cores = 2, 0.05
 	err = report(&out, overload, []failover.OverloadResult{idle, active})
 	if err == nil {
-		t.Fatal("report succeeded for results over the limits, want an error")
+		t.Fatal("report() succeeded although results exceeded their limits, want an error")
 	}
 	for _, want := range []string{"100 writes/s: 2 elections", "5.0 % of a core"} {
 		if !strings.Contains(err.Error(), want) {

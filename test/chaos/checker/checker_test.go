@@ -30,7 +30,7 @@ func runCases(t *testing.T, check func(history.History) *Finding, adjust func(*h
 
 			wantValid(t, tt.name, f, tt.valid)
 			if f != nil && (f.Key == "" || f.Description == "") {
-				t.Errorf("finding = %+v, want both a key and a description", f)
+				t.Errorf("reported violation = %+v, want it to have both a key and a description", f)
 			}
 		})
 	}
@@ -47,7 +47,7 @@ func wantValid(t *testing.T, name string, f *Finding, valid bool) {
 	}
 }
 
-func TestCounters(t *testing.T) {
+func TestCheckerDetectsLostOrRepeatedIncrements(t *testing.T) {
 	t.Parallel()
 	runCases(t, Counters, func(*history.Op) {}, []historyCase{
 		{"sequential operations", true, []string{"read - 0..1", "cas - 1 2..3", "read 1 4..5", "cas 1 2 6..7", "read 2 8..9"}},
@@ -70,16 +70,16 @@ func TestCounters(t *testing.T) {
 	})
 }
 
-func TestCounterKeysAreIndependent(t *testing.T) {
+func TestEachCounterIsCheckedIndependently(t *testing.T) {
 	t.Parallel()
 	h := parseHistory(t, "cas - 1 0..1", "cas - 1 2..3")
 	h[1].Key = "other"
 	if f := Counters(h); f != nil {
-		t.Errorf("Counters() = %+v, want no finding", f)
+		t.Errorf("incrementing two different counters was reported as a violation: %+v", f)
 	}
 }
 
-func TestBank(t *testing.T) {
+func TestCheckerDetectsWrongBankBalances(t *testing.T) {
 	t.Parallel()
 	runCases(t, Bank, func(o *history.Op) {
 		if o.Kind != history.Scan {
@@ -120,7 +120,7 @@ func TestBank(t *testing.T) {
 	})
 }
 
-func TestSet(t *testing.T) {
+func TestCheckerDetectsMissingOrExtraSetElements(t *testing.T) {
 	t.Parallel()
 	runCases(t, Set, func(o *history.Op) {
 		if o.Kind != history.Scan {
@@ -156,11 +156,11 @@ func TestSet(t *testing.T) {
 	h := parseHistory(t, "put a 0..1", "scan - 2..3")
 	h[0].Key, h[1].Key = "s-00-a", "s-01-"
 	if f := Set(h); f != nil {
-		t.Errorf("scan that omits an element under a different prefix: got %+v, want no finding", f)
+		t.Errorf("a scan was reported as a violation for omitting a key outside its prefix: %+v", f)
 	}
 }
 
-func TestLists(t *testing.T) {
+func TestCheckerDetectsLostOrRepeatedAppends(t *testing.T) {
 	t.Parallel()
 	runCases(t, Lists, func(o *history.Op) {
 		o.Value, o.Expect = strings.ReplaceAll(o.Value, "+", " "), strings.ReplaceAll(o.Expect, "+", " ")
@@ -181,7 +181,7 @@ func TestLists(t *testing.T) {
 	})
 }
 
-func TestLadders(t *testing.T) {
+func TestCheckerDetectsInconsistentScans(t *testing.T) {
 	t.Parallel()
 	runCases(t, Ladders, func(o *history.Op) {
 		if o.Kind != history.Scan {
@@ -235,7 +235,7 @@ func writeLadderTwice(from, to int) (out []string) {
 	return out
 }
 
-func TestMissingLadderRungIsReported(t *testing.T) {
+func TestCheckerDetectsScanThatSkipsAKey(t *testing.T) {
 	t.Parallel()
 	h := parseHistory(t, append(writeLadderTwice(0, 9), "scan - 1..2")...)
 	scan := &h[len(h)-1]
@@ -246,6 +246,6 @@ func TestMissingLadderRungIsReported(t *testing.T) {
 	scan.Key, scan.Pages = "l-", [][]history.Item{{{Key: "l-0", Value: "1", Writes: 1}, {Key: "l-2", Value: "1", Writes: 1}}}
 
 	if f := Ladders(h); f == nil || !strings.Contains(f.Description, "rung before it") {
-		t.Errorf("Ladders() = %+v, want a finding about the missing rung", f)
+		t.Errorf("the checker reported %+v, want a violation because the scan skipped a key", f)
 	}
 }

@@ -17,7 +17,7 @@ type response struct {
 	writes   uint64
 }
 
-func TestDeduplication(t *testing.T) {
+func TestCheckerDetectsMishandledRetries(t *testing.T) {
 	t.Parallel()
 	const s, k = SessionTTL, IdempotencyKeyTTL
 	first := response{0, history.OK, false, "1", 1}

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-func TestLocks(t *testing.T) {
+func TestCheckerDetectsLockViolations(t *testing.T) {
 	t.Parallel()
 	op := func(kind history.Kind, tag string, call time.Duration) history.Op {
 		return history.Op{Key: "a", Kind: kind, ETag: tag, Result: history.OK, Call: call, Return: call + 10}

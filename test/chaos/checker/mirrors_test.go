@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-func TestMirrors(t *testing.T) {
+func TestCheckerDetectsWatchersThatMissChanges(t *testing.T) {
 	t.Parallel()
 	// Step n completes at time n, for n from 1 to 8. A scan at time 10 sees that the first lease
 	// has expired.
@@ -52,7 +52,7 @@ func TestMirrors(t *testing.T) {
 			got = f.Description
 		}
 		if !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("%s: finding = %q, want %q", name, got, tt.want)
+			t.Errorf("%s: the checker reported %q, want %q", name, got, tt.want)
 		}
 	}
 }

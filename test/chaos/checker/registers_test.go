@@ -56,7 +56,7 @@ func parseHistory(t *testing.T, lines ...string) history.History {
 	return out
 }
 
-func TestRegisters(t *testing.T) {
+func TestCheckerDetectsNonLinearizableHistories(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name  string
@@ -104,7 +104,7 @@ func TestRegisters(t *testing.T) {
 }
 
 // Keys are checked independently, so only the invalid one is reported.
-func TestRegisterFindingIdentifiesKey(t *testing.T) {
+func TestCheckerReportsWhichKeyIsNotLinearizable(t *testing.T) {
 	t.Parallel()
 	h := parseHistory(t, "put a 0..1", "read a 2..3")
 	other := parseHistory(t, "put b 0..1", "put c 2..3", "read b 4..5")
@@ -113,11 +113,11 @@ func TestRegisterFindingIdentifiesKey(t *testing.T) {
 	}
 
 	if f := checkLinearizable(append(h, other...), checkTimeout); f == nil || f.Key != "other" {
-		t.Errorf("finding = %+v, want one for the key \"other\"", f)
+		t.Errorf("the checker reported %+v, want a violation on the key \"other\"", f)
 	}
 }
 
-func TestCheckTimeoutIsReportedAsFinding(t *testing.T) {
+func TestLinearizabilityCheckFailsIfItTimesOut(t *testing.T) {
 	t.Parallel()
 	lines := []string{"read z 101..102"}
 	for i := range 40 {
@@ -126,11 +126,11 @@ func TestCheckTimeoutIsReportedAsFinding(t *testing.T) {
 
 	f := checkLinearizable(parseHistory(t, lines...), 50*time.Millisecond)
 	if f == nil || !strings.Contains(f.Description, "could not decide") {
-		t.Errorf("finding = %+v, want one saying that porcupine timed out", f)
+		t.Errorf("the checker reported %+v, want it to say that it could not decide in time", f)
 	}
 }
 
-func TestReadsMustRespectStalenessBound(t *testing.T) {
+func TestCheckerDetectsReadsThatAreTooStale(t *testing.T) {
 	t.Parallel()
 	const bound = 10
 	for _, tt := range []struct {
@@ -169,7 +169,7 @@ func TestReadsMustRespectStalenessBound(t *testing.T) {
 }
 
 // Writes must still be linearizable when reads are allowed to be stale.
-func TestMaxStalenessRelaxesOnlyReads(t *testing.T) {
+func TestWritesMustBeLinearizableEvenIfReadsMayBeStale(t *testing.T) {
 	t.Parallel()
 	old := parseHistory(t, "put a 0..1", "put b 2..3", "read a 4..5")
 	twice := parseHistory(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")
@@ -186,7 +186,7 @@ func TestMaxStalenessRelaxesOnlyReads(t *testing.T) {
 	}
 }
 
-func TestVisualize(t *testing.T) {
+func TestVisualizeRequiresValidOutputPath(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "picture.html")
 	h := parseHistory(t, "put a 0..1", "put b 2..3", "cas a c 3..", "read a 4..5")

@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-func TestTransactions(t *testing.T) {
+func TestCheckerDetectsTransactionAnomalies(t *testing.T) {
 	t.Parallel()
 	type (
 		values  = map[string]string
@@ -63,7 +63,7 @@ func TestTransactions(t *testing.T) {
 			got = f.Description
 		}
 		if !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
-			t.Errorf("%s: finding = %q, want %q", tt.name, got, tt.want)
+			t.Errorf("%s: the checker reported %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }

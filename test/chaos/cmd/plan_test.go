@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestPlanFollowsFlags(t *testing.T) {
+func TestFlagsDetermineWhichRoundsRun(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name, args string
@@ -66,7 +66,7 @@ func mustPlan(t *testing.T, args string) []chaos.Setup {
 
 // A plan of a few hundred rounds must cover every single fault, many pairs and all settings. A
 // different seed must pick different pairs.
-func TestLongPlanCoversAllFaultsAndSettings(t *testing.T) {
+func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 	t.Parallel()
 	singles, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
 	for _, s := range mustPlan(t, fmt.Sprint("--seed 1 --rounds ", 4*(len(nemesis.Faults())+pairsPerBatch))) {
@@ -79,7 +79,7 @@ func TestLongPlanCoversAllFaultsAndSettings(t *testing.T) {
 	}
 
 	if got, want := len(singles), len(nemesis.Faults()); got != want {
-		t.Errorf("plan has %d single faults, want %d: %v", got, want, singles)
+		t.Errorf("the plan injects %d different faults on their own, want %d: %v", got, want, singles)
 	}
 	if len(pairs) < 20 {
 		t.Errorf("plan has %d fault pairs, want at least 20: %v", len(pairs), pairs)
@@ -90,7 +90,7 @@ func TestLongPlanCoversAllFaultsAndSettings(t *testing.T) {
 	for what, counts := range map[string]map[string]int{"fault": singles, "setting": settings} {
 		for name, n := range counts {
 			if n < 4 {
-				t.Errorf("%s %s: got %d rounds, want at least 4", what, name, n)
+				t.Errorf("%s %s is used in %d rounds, want at least 4", what, name, n)
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func TestLongPlanCoversAllFaultsAndSettings(t *testing.T) {
 
 // With "--faults members", each membership fault runs on its own and every pair includes one.
 // Twenty rounds are spread evenly over the log stores and cluster sizes.
-func TestMembersPlanUsesMembershipFaults(t *testing.T) {
+func TestMembersOptionPutsMembershipFaultInEveryRound(t *testing.T) {
 	t.Parallel()
 	singles, settings := map[string]int{}, map[string]int{}
 	for _, s := range mustPlan(t, "--faults members --rounds 20 --level linearizable --seed 1") {
@@ -124,7 +124,7 @@ func TestMembersPlanUsesMembershipFaults(t *testing.T) {
 	}
 
 	if got, want := len(singles), len(mustPlan(t, "--faults members")); got != want {
-		t.Errorf("plan has %d single faults, want %d: %v", got, want, singles)
+		t.Errorf("the plan injects %d different faults on their own, want %d: %v", got, want, singles)
 	}
 	if len(singles) < 7 {
 		t.Errorf("plan has %d membership faults, want at least 7: %v", len(singles), singles)
@@ -133,12 +133,12 @@ func TestMembersPlanUsesMembershipFaults(t *testing.T) {
 		t.Errorf("plan has %d combinations of settings, want 4: %v", len(settings), settings)
 	}
 	if got := settings["wal5"]; got != 5 {
-		t.Errorf("plan has %d rounds with five wal nodes, want 5", got)
+		t.Errorf("%d rounds use five nodes and the wal log store, want 5", got)
 	}
 }
 
 // The command printed by a failed round must rerun exactly that round.
-func TestRoundCommandReproducesRound(t *testing.T) {
+func TestPrintedCommandReproducesChaosRound(t *testing.T) {
 	t.Parallel()
 	setups := mustPlan(t, "--level eventual --staleness 250ms --faults two-way,one-way --rounds 4 --seconds 9 --seed 5")
 	setups = append(setups, mustPlan(t, "--rounds 70 --seed 99")...)
@@ -165,7 +165,7 @@ func TestRoundCommandReproducesRound(t *testing.T) {
 	}
 }
 
-func TestSummaryCommandReproducesOptions(t *testing.T) {
+func TestCommandInSummaryIncludesChosenOptions(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, args, want string }{
 		{"mostly defaults", "--rounds 200 --seed 1 --jobs 2", "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2"},
@@ -181,7 +181,7 @@ func TestSummaryCommandReproducesOptions(t *testing.T) {
 				t.Fatalf("parsing %q: %v", tt.args, err)
 			}
 			if got := o.command(); got != tt.want {
-				t.Errorf("command() = %q, want %q", got, tt.want)
+				t.Errorf("command line in the summary = %q, want %q", got, tt.want)
 			}
 		})
 	}

@@ -19,7 +19,7 @@ func writeFile(t *testing.T, file string, b []byte) {
 	}
 }
 
-func TestCopyDirPreservesSparseContents(t *testing.T) {
+func TestCopyDirPreservesContentsOfSparseFiles(t *testing.T) {
 	t.Parallel()
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	want := map[string][]byte{
@@ -49,7 +49,7 @@ func TestCopyDirPreservesSparseContents(t *testing.T) {
 }
 
 // corruptFile must pick a file of the right kind and corrupt its data rather than its zero padding.
-func TestCorruptFileTruncatesOrFlipsBit(t *testing.T) {
+func TestInjectedCorruptionTruncatesFileOrFlipsBit(t *testing.T) {
 	t.Parallel()
 	data := bytes.Repeat([]byte("data"), 3000)
 	padded := append(bytes.Clone(data), make([]byte, 1<<16)...)
@@ -81,11 +81,12 @@ func TestCorruptFileTruncatesOrFlipsBit(t *testing.T) {
 			case len(b) == len(padded) && !bytes.Equal(b[:len(data)], data) && bytes.Equal(b[len(data):], padded[len(data):]):
 				flipped++
 			default:
-				t.Errorf("%s: file (%d bytes) was neither truncated nor modified within its data", desc, len(b))
+				t.Errorf("%s: the file (%d bytes) is not corrupted as intended, want it truncated or changed only before its zero padding",
+					desc, len(b))
 			}
 		}
 		if truncated == 0 || flipped == 0 {
-			t.Errorf("%s: truncated %d times, flipped a bit %d times, want each at least once", kind, truncated, flipped)
+			t.Errorf("the %s file was truncated %d times and had a bit flipped %d times, want each at least once", kind, truncated, flipped)
 		}
 	}
 

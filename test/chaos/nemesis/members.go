@@ -363,7 +363,7 @@ func (c *Cluster) checkAndWriteForeign(g *harness.Process, n int) {
 	for i := range done + n {
 		harness.Eventually(c.T, "the foreign cluster at "+g.HTTP, func() error {
 			if !g.Running() {
-				c.T.Fatalf("the foreign node exited unexpectedly: %s", lastLine(g.RunLog()))
+				c.T.Fatalf("the node of the unrelated cluster exited unexpectedly: %s", lastLine(g.RunLog()))
 			}
 
 			method, want := http.MethodGet, http.StatusOK

@@ -35,7 +35,7 @@ func TestFaultDefinitionsAreValid(t *testing.T) {
 
 // Each node in a ring stays connected to its two neighbours. With only three nodes, one of those
 // links is cut as well.
-func TestRingCutsNonAdjacentLinks(t *testing.T) {
+func TestRingPartitionDisconnectsNonAdjacentNodes(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		ring string
@@ -76,7 +76,7 @@ func TestNodeRestartsOnlyAfterAllFaultsHeal(t *testing.T) {
 		t.Error("restartExited succeeded while a fault was keeping a node down, want an error")
 	}
 	if p.Running() {
-		t.Error("node is running after restartExited, want it to stay down")
+		t.Error("restartExited started a node that a fault should have kept down")
 	}
 
 	healSecond()
@@ -85,18 +85,18 @@ func TestNodeRestartsOnlyAfterAllFaultsHeal(t *testing.T) {
 	}
 	c.waitUntilHealthy()
 	if got := c.FirstFinding(); got != "" {
-		t.Errorf("finding after healing = %q, want none", got)
+		t.Errorf("problem reported after both faults were healed: %q, want none", got)
 	}
 
 	p.Kill()
 	c.waitUntilHealthy()
 	if got, want := c.FirstFinding(), "ended by itself"; !strings.Contains(got, want) {
-		t.Errorf("finding after an unexpected exit = %q, want it to contain %q", got, want)
+		t.Errorf("problem reported after a node exited unexpectedly = %q, want it to contain %q", got, want)
 	}
 }
 
 // waitForWrite times out when there is no majority, unless an active fault could be the cause.
-func TestWriteTimeoutIsSuspendedDuringOtherFaults(t *testing.T) {
+func TestWaitForWriteKeepsWaitingWhileFaultIsActive(t *testing.T) {
 	t.Parallel()
 	o := Options(nil, 3)
 	o.LBArgs = []string{"--hold-timeout", "100ms"}
@@ -111,12 +111,12 @@ func TestWriteTimeoutIsSuspendedDuringOtherFaults(t *testing.T) {
 	defer done()
 	time.AfterFunc(time.Second, bringUp)
 	if !c.waitForWrite(200 * ms) {
-		t.Error("waitForWrite timed out while another fault was active")
+		t.Error("waitForWrite timed out during a fault, want it to keep waiting")
 	}
 }
 
 // A log message that merely mentions a panic must not count as one.
-func TestPanickedMatchesOnlyRuntimeCrashes(t *testing.T) {
+func TestOnlyRealCrashesInLogAreTreatedAsPanics(t *testing.T) {
 	t.Parallel()
 	for log, want := range map[string]bool{
 		"error: it is damaged":                      false,

@@ -89,7 +89,7 @@ func TestResponsesAreRecordedInHistory(t *testing.T) {
 			got = fmt.Sprintf("%s %s", o.Result, o.Value)
 			unknown := o.Result == history.Unknown
 			if pending := o.Return == history.Never; pending != unknown {
-				t.Errorf("%s: recorded as never returning = %t, want %t", tt.name, pending, unknown)
+				t.Errorf("%s: operation recorded as unfinished = %t, want %t", tt.name, pending, unknown)
 			}
 			if changed := c.id != o.Client; changed != unknown {
 				t.Errorf("%s: client ID changed = %t, want %t", tt.name, changed, unknown)
@@ -136,13 +136,13 @@ func TestCompareAndSetExpectsLastSeenValue(t *testing.T) {
 	wantCAS(c.ops[5], "c", "", "*")
 }
 
-func TestReadsRequestConfiguredConsistency(t *testing.T) {
+func TestReadsUseConfiguredConsistencyLevel(t *testing.T) {
 	t.Parallel()
 	s := &fakeServer{status: 200}
 	c := newTestClient(t, s, Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond})
 	c.read("k")
 	if want := "consistency=eventual&max_staleness=500ms"; s.query != want {
-		t.Errorf("query = %q, want %q", s.query, want)
+		t.Errorf("query string of an eventually consistent read = %q, want %q", s.query, want)
 	}
 
 	c = newTestClient(t, s, Consistency{Level: "linearizable"})
@@ -157,7 +157,7 @@ func TestReadsRequestConfiguredConsistency(t *testing.T) {
 	}
 }
 
-func TestValuesAreUnique(t *testing.T) {
+func TestClientNeverGeneratesSameValueTwice(t *testing.T) {
 	t.Parallel()
 	// Alternate between 502 and 200. A 502 leaves the outcome unknown, so the client switches to a
 	// new ID.

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestProfileSelectsWorkloadsByName(t *testing.T) {
+func TestWorkloadsCanBeSelectedByName(t *testing.T) {
 	t.Parallel()
 	for name, valid := range map[string]bool{"": true, "bank": true, "registers": true, "nonsense": false} {
 		p := DefaultProfile()
@@ -41,7 +41,7 @@ func TestProfileSelectsWorkloadsByName(t *testing.T) {
 }
 
 // With ReconnectOneIn set, some clients keep opening new connections while the rest reuse theirs.
-func TestSomeClientsReconnect(t *testing.T) {
+func TestLoadUsesBothNewAndReusedConnections(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	requests := map[string]int{} // keyed by remote address
