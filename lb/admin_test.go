@@ -45,7 +45,7 @@ func TestDrainRequiresAdminPermission(t *testing.T) {
 	for i, want := range []int{401, 403, 202} {
 		resp := do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", "", "Authorization", "Bearer "+secrets[i])
 		wantStatus(t, resp, want)
-		wantEqual(t, "Draining", bal.Status().Draining, want == 202)
+		wantEqual(t, "balancer is draining", bal.Status().Draining, want == 202)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestDrainCompletesInFlightRequests(t *testing.T) {
 	}
 }
 
-func TestDrainTimeoutFailsRemainingRequests(t *testing.T) {
+func TestRemainingRequestsFailWhenDrainTimesOut(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	cfg := config(nodes...)
@@ -106,7 +106,7 @@ func TestDrainTimeoutFailsRemainingRequests(t *testing.T) {
 
 	bal.stop()
 	if resp := await(t, held); resp.status != 503 || resp.code() != "no_leader" {
-		t.Errorf("held write: got %+v, want 503 no_leader", resp)
+		t.Errorf("queued write after the drain timed out: got %+v, want 503 no_leader", resp)
 	}
 	await(t, hung)
 	<-bal.done
@@ -115,7 +115,7 @@ func TestDrainTimeoutFailsRemainingRequests(t *testing.T) {
 	}
 }
 
-func TestDrainEndpointFailsReadinessButKeepsServing(t *testing.T) {
+func TestDrainingBalancerIsNotReadyButStillServes(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -151,7 +151,7 @@ func TestDrainEndpointFailsReadinessButKeepsServing(t *testing.T) {
 		t.Errorf("new client after the drain: got %q, %v, want 200 with Connection: close", got, err)
 	}
 	if r := do(t, c, "GET", admin+"/livez", ""); r.status != 200 {
-		t.Errorf("livez: got %+v, want 200", r)
+		t.Errorf("/livez while draining: got %+v, want 200", r)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestDrainedBackendReceivesNoReads(t *testing.T) {
 	eventually(t, "backend a to serve a read", func() bool { return get().body == "a" })
 
 	if resp := do(t, c, "POST", drain+"?backend=a", ""); resp.status != 202 || !strings.Contains(resp.body, `"state":"drained"`) {
-		t.Errorf("drain a backend: got %+v, want 202 with state drained", resp)
+		t.Errorf("request to drain backend a: got %+v, want 202 with state drained", resp)
 	}
 	for range 6 {
 		if resp := get(); resp.body == "a" {
@@ -190,14 +190,14 @@ func TestDrainedBackendReceivesNoReads(t *testing.T) {
 		}
 	}
 	if resp := do(t, c, "POST", bal.url("/"), ""); resp.body != "a" {
-		t.Errorf("write went to %q, want the drained leader a", resp.body)
+		t.Errorf("write went to %q, want backend \"a\", which is drained but still the leader", resp.body)
 	}
 	eventually(t, "the drained backend's connections to close", func() bool { return bal.Status().Backends[0].Connections == 0 })
 
 	for _, query := range []string{"?backend=", "?backend=d", "?backedn=b"} {
 		wantStatus(t, do(t, c, "POST", drain+query, ""), 404)
 		if bal.Status().Draining {
-			t.Errorf("POST /drain%s drained the balancer itself", query)
+			t.Errorf("POST /drain%s drained the whole balancer, want the invalid query to have no effect", query)
 		}
 	}
 
@@ -232,7 +232,7 @@ func TestReloadKeepsConnections(t *testing.T) {
 		return resp.Header.Get("Dengine-Node")
 	}
 	if got := put(); got != "n1" {
-		t.Fatalf("before the reload: got %q, want n1", got)
+		t.Fatalf("write before the reload went to %q, want n1", got)
 	}
 
 	next := config(nodes[1])
@@ -244,7 +244,7 @@ func TestReloadKeepsConnections(t *testing.T) {
 	bal.waitForView(t, 1, "n2")
 
 	if got := put(); got != "n2" {
-		t.Errorf("after the reload, on the same connection: got %q, want n2", got)
+		t.Errorf("write after the reload went to %q, want n2", got)
 	}
 	got := sendRaw(t, bal.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nA: "+strings.Repeat("a", 3000)+"\r\n\r\n")
 	wantPrefix(t, "response to headers over the new limit", got, "HTTP/1.1 431")
@@ -258,16 +258,16 @@ func TestReloadKeepsConnections(t *testing.T) {
 		bad := config(nodes[2])
 		configure(&bad)
 		if err := bal.Reload(bad); err == nil || !strings.Contains(err.Error(), name) {
-			t.Errorf("Reload: want an error containing %q, got %v", name, err)
+			t.Errorf("Reload with an invalid configuration: want an error containing %q, got %v", name, err)
 		}
 	}
 	if got := put(); got != "n2" {
-		t.Errorf("after rejected reloads: got %q, want n2", got)
+		t.Errorf("after the invalid reloads, a write went to %q, want n2 as before", got)
 	}
 }
 
 // To guard against DNS rebinding, both ports reject a Host header that is not in allowed-hosts.
-func TestUnlistedHostIsRejected(t *testing.T) {
+func TestHostHeaderMustBeInAllowlist(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -280,7 +280,7 @@ func TestUnlistedHostIsRejected(t *testing.T) {
 		for host, want := range map[string]string{"localhost": "HTTP/1.1 200", "evil.example": "HTTP/1.1 403"} {
 			got := sendRaw(t, addr, "GET /status HTTP/1.1\r\nConnection: close\r\nHost: "+host+"\r\n\r\n")
 			if !strings.HasPrefix(got, want) {
-				t.Errorf("%s with Host %s: %q, want %s", addr, host, got, want)
+				t.Errorf("request to %s with Host %s: got %q, want %s", addr, host, got, want)
 			}
 		}
 	}
@@ -326,7 +326,7 @@ func TestAccessLogRecordsRequestsAndRotates(t *testing.T) {
 	}
 	var line entry
 	if err := json.Unmarshal(lines[0], &line); err != nil {
-		t.Fatalf("%s: got %v, want a JSON line", lines[0], err)
+		t.Fatalf("access log line %s is not valid JSON: %v", lines[0], err)
 	}
 	want := entry{
 		Method: "PUT", Path: "/kv/a", Class: "write", Backend: "n1", Status: 200, Bytes: 5, Attempts: 1,
@@ -377,13 +377,13 @@ func TestAdminPortServesStatusAndMetrics(t *testing.T) {
 	if err := json.Unmarshal([]byte(do(t, c, "GET", admin+"/status", "").body), &s); err != nil {
 		t.Fatal(err)
 	}
-	wantEqual(t, "Version", s.Version, "v1.2.3")
-	wantEqual(t, "Leader", s.Leader, "n1")
-	wantEqual(t, "Term", s.Term, 7)
+	wantEqual(t, "version in /status", s.Version, "v1.2.3")
+	wantEqual(t, "leader in /status", s.Leader, "n1")
+	wantEqual(t, "term in /status", s.Term, 7)
 	wantEqual(t, "Requests.Reads", s.Requests.Reads, 1)
 	wantEqual(t, "Requests.Writes", s.Requests.Writes, 1)
 	if s.Since.IsZero() {
-		t.Error("Since is zero, want the start time")
+		t.Error("Since field of /status is zero, want the start time")
 	}
 	if len(s.Backends) != 3 {
 		t.Fatalf("got %d backends, want 3", len(s.Backends))
@@ -402,7 +402,7 @@ func TestAdminPortServesStatusAndMetrics(t *testing.T) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(strings.NewReader(r.body))
 	if err != nil {
-		t.Fatalf("metrics: %v", err)
+		t.Fatalf("parsing /metrics: %v", err)
 	}
 
 	for _, name := range []string{
@@ -463,14 +463,14 @@ func TestValidateIdentifiesInvalidField(t *testing.T) {
 	}
 }
 
-func TestNewClosesItsPortsAfterAnError(t *testing.T) {
+func TestConstructorClosesListenersOnError(t *testing.T) {
 	t.Parallel()
 	taken := listen(t)
 	cfg := config(startNode(t, "n1"))
 	cfg.Listen = harness.FreePorts(t, 1)[0]
 	cfg.AdminListen = taken.Addr().String()
 	if _, err := lb.New(cfg, nopLogger{}.zap()); err == nil || !strings.Contains(err.Error(), "listen for operators") {
-		t.Errorf("New with the admin port in use = %v, want a \"listen for operators\" error", err)
+		t.Errorf("New returned %v although the admin port is in use, want a \"listen for operators\" error", err)
 	}
 
 	cfg.AdminListen = "127.0.0.1:0"

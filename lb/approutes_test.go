@@ -12,7 +12,7 @@ import (
 
 // Unless the nodes report that they have routes, writes outside the node API carry no sequence
 // number. If the response is lost, the write is not retried and its outcome is unknown.
-func TestWritesOutsideAPIAreNotReplayed(t *testing.T) {
+func TestWritesToUnknownPathsAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	for _, request := range []string{"POST /order", "POST /kv/a/%2e%2e/..%2forder"} {
 		t.Run(request, func(t *testing.T) {
@@ -26,7 +26,7 @@ func TestWritesOutsideAPIAreNotReplayed(t *testing.T) {
 
 			got := sendRaw(t, bal.Addr(), request+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
 			if !strings.HasPrefix(got, "HTTP/1.1 502") || !strings.Contains(got, "Dengine-Outcome: unknown") {
-				t.Errorf("route write: got %q, want 502 with outcome unknown", got)
+				t.Errorf("write whose response was lost: got %q, want 502 with outcome unknown", got)
 			}
 
 			bal.waitForView(t, 3, "n2")
@@ -37,7 +37,7 @@ func TestWritesOutsideAPIAreNotReplayed(t *testing.T) {
 }
 
 // Route requests must not use a mux, because muxes serve only the node API.
-func TestRoutesDoNotUseMux(t *testing.T) {
+func TestRequestsToCustomRoutesAreNotMultiplexed(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	for _, n := range dc.nodes {
@@ -69,7 +69,7 @@ func TestRoutesDoNotUseMux(t *testing.T) {
 
 // A newly elected leader receives API writes immediately, but route writes are held until it
 // reports that it is accepting writes.
-func TestRouteWritesWaitUntilLeaderIsReady(t *testing.T) {
+func TestWriteToCustomRouteWaitsUntilLeaderIsReady(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	next := dc.nodes[1]
@@ -88,7 +88,7 @@ func TestRouteWritesWaitUntilLeaderIsReady(t *testing.T) {
 	order := doAsync(client(t), "POST", bal.url("/order"), "x")
 	eventually(t, "the request to wait", func() bool { return bal.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); r.body != "n2/kv/a" {
-		t.Errorf("write to the API: got %+v, want body n2/kv/a", r)
+		t.Errorf("key write right after the election: got %+v, want body n2/kv/a", r)
 	}
 
 	next.becomeLeader(3)
@@ -108,7 +108,7 @@ func startWithRoutes(t *testing.T) (*dedupCluster, *testBalancer) {
 
 // A route write is replayed on a second leader but not on a third, in case its handler is crashing
 // the nodes.
-func TestRouteWriteIsReplayedOnlyOnce(t *testing.T) {
+func TestWriteToCustomRouteIsReplayedOnlyOnce(t *testing.T) {
 	t.Parallel()
 	for losses, want := range map[int]int{1: 200, 2: 502} {
 		dc, bal := startWithRoutes(t)
@@ -120,7 +120,7 @@ func TestRouteWriteIsReplayedOnlyOnce(t *testing.T) {
 		}
 
 		if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.status != want {
-			t.Errorf("after %d lost responses: got %+v, want %d", losses, resp, want)
+			t.Errorf("write whose response was lost %d times: got %+v, want %d", losses, resp, want)
 		}
 		dc.checkExecutedOnce(t, "/order", 2)
 	}
@@ -128,7 +128,7 @@ func TestRouteWriteIsReplayedOnlyOnce(t *testing.T) {
 
 // If a route declines the sequence number, the write is resent without one, unless an earlier
 // attempt is in doubt.
-func TestRouteCanDeclineSequenceNumber(t *testing.T) {
+func TestCustomRouteCanOptOutOfDeduplication(t *testing.T) {
 	t.Parallel()
 	dc, bal := startWithRoutes(t)
 	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
@@ -148,14 +148,14 @@ func TestRouteCanDeclineSequenceNumber(t *testing.T) {
 		return hangUp(ctx)
 	}})
 	if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("replay declined by the new leader: got %+v, want outcome unknown", resp)
+		t.Errorf("write replayed on a route that does not deduplicate: got %+v, want outcome unknown", resp)
 	}
 	dc.checkExecutedOnce(t, "/order", 2)
 }
 
 // A write whose sequence number was declined must not be resent after the client disconnects,
 // because it could overwrite the client's next write.
-func TestDeclinedWriteIsDroppedOnDisconnect(t *testing.T) {
+func TestWriteToCustomRouteIsNotResentIfClientDisconnects(t *testing.T) {
 	t.Parallel()
 	dc, bal := startWithRoutes(t)
 	c := dial(t, bal.Addr())

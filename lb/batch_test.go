@@ -34,17 +34,17 @@ func TestBatchIsReplayedWhenLeaderHangs(t *testing.T) {
 
 			resp := do(t, client(t), "POST", bal.url("/kv/batch"), "{}")
 			if resp.status != 200 {
-				t.Errorf("status = %d, want 200", resp.status)
+				t.Errorf("batch sent to a hung leader: status = %d, want 200", resp.status)
 			}
 			if got := resp.header.Get("Dengine-Outcome"); got != tt.wantOutcome {
-				t.Errorf("outcome = %q, want %q", got, tt.wantOutcome)
+				t.Errorf("batch sent to a hung leader: Dengine-Outcome = %q, want %q", got, tt.wantOutcome)
 			}
 			dc.checkExecutedOnce(t, "/kv/batch", 2)
 		})
 	}
 }
 
-func TestBatchWaitsForLeaderUnlessFailFast(t *testing.T) {
+func TestBatchWaitsForLeaderUnlessFailFastIsSet(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	cfg := config(dc.nodes...)
@@ -56,17 +56,17 @@ func TestBatchWaitsForLeaderUnlessFailFast(t *testing.T) {
 
 	resp := do(t, client(t), "POST", bal.url("/kv/batch?failfast"), "{}")
 	if got := resp.header.Get("Dengine-Outcome"); got != "not-applied" {
-		t.Errorf("outcome with failfast = %q, want not-applied", got)
+		t.Errorf("failfast batch while there is no leader: Dengine-Outcome = %q, want not-applied", got)
 	}
 
 	dc.elect(dc.nodes[1], 4)
 	if got := await(t, pending).status; got != 200 {
-		t.Errorf("status without failfast = %d, want 200", got)
+		t.Errorf("batch that waited for a leader: status = %d, want 200", got)
 	}
 	dc.checkExecutedOnce(t, "/kv/batch", 1)
 }
 
-func TestBatchedOperationsAreCounted(t *testing.T) {
+func TestMetricsCountEachOperationInBatch(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -88,7 +88,7 @@ func TestBatchedOperationsAreCounted(t *testing.T) {
 	if !strings.Contains(do(t, c, "GET", "http://"+bal.AdminAddr()+"/metrics", "").body, want+"\n") {
 		t.Errorf("/metrics does not contain %s", want)
 	}
-	eventually(t, "the count in the access log", func() bool {
+	eventually(t, "the batch size to appear in the access log", func() bool {
 		log, err := os.ReadFile(cfg.AccessLog)
 		return err == nil && strings.Contains(string(log), `"operations":40`)
 	})

@@ -165,7 +165,7 @@ func benchmarkProxy(b *testing.B, bc benchCase) {
 	warmedUp := func() bool { return !bc.muxed || bal.MuxedWrites()+bal.MuxedReads() > 0 }
 	for n := 0; n < 100 || !warmedUp(); n++ {
 		if roundTrip(req); n == 1_000_000 {
-			b.Fatal("no request used a mux during the warm-up")
+			b.Fatal("no request was multiplexed during the warm-up")
 		}
 	}
 

@@ -103,7 +103,7 @@ func startServiceBalancer(t testing.TB, addr string, configure func(*lb.Config))
 
 // Valid responses are relayed unchanged and invalid ones become a 502. Either way, the client's
 // connection remains usable.
-func TestResponseIsRelayedOrBecomes502(t *testing.T) {
+func TestValidResponsesAreRelayedAndInvalidOnesBecome502(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	long := strings.Repeat("l", 200000)
@@ -143,7 +143,7 @@ func TestResponseIsRelayedOrBecomes502(t *testing.T) {
 			write(t, c, request)
 			got := readResponse(t, bufio.NewReader(c), http.MethodGet)
 			if got.status != want.status || (got.status != 502 && got.body != want.body) {
-				t.Errorf("%.20q: got %d %.40q, want %d %.40q", request, got.status, got.body, want.status, want.body)
+				t.Errorf("response to %.20q: got %d %.40q, want %d %.40q", request, got.status, got.body, want.status, want.body)
 			}
 			warmUp(t, c)
 		}
@@ -165,7 +165,7 @@ func TestConsistencyHeadersAreForwarded(t *testing.T) {
 
 // A write without a sequence number is never retried, no matter how the connection fails. The
 // client is told that the outcome is unknown.
-func TestUnnumberedWriteIsSentOnce(t *testing.T) {
+func TestWriteWithoutSequenceNumberIsNeverRetried(t *testing.T) {
 	t.Parallel()
 	for name, fail := range map[string]func(net.Conn){
 		"closed":           func(c net.Conn) { _ = c.Close() },
@@ -198,7 +198,7 @@ func TestUnnumberedWriteIsSentOnce(t *testing.T) {
 			write(t, c, plainPost("/a"))
 			resp := readResponse(t, bufio.NewReader(c), http.MethodPost)
 			if resp.status < 500 {
-				t.Errorf("status = %d, want 5xx", resp.status)
+				t.Errorf("write on a failing backend connection: status = %d, want 5xx", resp.status)
 			}
 			wantOutcome(t, resp, "unknown")
 			if n := writes.Load(); n != 1 {
@@ -292,7 +292,7 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 			got.WriteString(readResponse(t, r, http.MethodGet).body)
 		}
 		if got.String() != want.String() {
-			t.Fatalf("round %d: got %s, want %s", round, got.String(), want.String())
+			t.Fatalf("round %d: pipelined responses = %s, want %s", round, got.String(), want.String())
 		}
 	}
 }
@@ -460,7 +460,7 @@ func TestDataAfterResponseIsDiscarded(t *testing.T) {
 		for _, path := range []string{"/more", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
 			if resp := readResponse(t, r, http.MethodGet); resp.body != "ok" {
-				t.Fatalf("%s: got %+v, want body ok", path, resp)
+				t.Fatalf("GET %s from a backend that sends extra data: got %+v, want body ok", path, resp)
 			}
 			if path == "/more" {
 				<-unblock

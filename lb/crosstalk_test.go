@@ -81,7 +81,7 @@ func flakyBackend(t testing.TB, seed uint64) string {
 
 // No matter how the backends misbehave, each client must receive the response to its own request.
 // An error is acceptable only if the connection broke on both attempts.
-func TestResponsesAreNeverMixedUp(t *testing.T) {
+func TestClientNeverReceivesAnotherClientsResponse(t *testing.T) {
 	t.Parallel()
 	cfg := config()
 	cfg.Checks.PrimaryPath = "/primary"
@@ -90,7 +90,7 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 		cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: addr, Health: alwaysPrimary(t)})
 	}
 	bal := startBalancer(t, cfg)
-	eventually(t, "three readers", func() bool {
+	eventually(t, "three backends to be ready for reads", func() bool {
 		n := 0
 		for _, be := range bal.Status().Backends {
 			if be.Ready {
@@ -134,7 +134,7 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 					continue
 				}
 				if err != nil || strings.TrimRight(string(body), " ") != id {
-					t.Errorf("client %d asked for %q and got %d %q, %v", i, id, resp.StatusCode, body, err)
+					t.Errorf("client %d requested %q: got %d %q, %v, want the requested ID as the body", i, id, resp.StatusCode, body, err)
 					return
 				}
 			}
@@ -145,7 +145,7 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 
 // Each client must receive the response to its own read even when nodes respond late, break the mux
 // or ask for a retry on a dedicated connection.
-func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
+func TestMultiplexedReadsReceiveTheirOwnResponses(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	var arrived atomic.Int64
@@ -200,6 +200,6 @@ func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 	readers.Wait()
 
 	if bal.MuxedReads() == 0 {
-		t.Error("no read used a mux")
+		t.Error("no read used a multiplexed connection")
 	}
 }

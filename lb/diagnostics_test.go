@@ -35,7 +35,7 @@ func startWithLogs(t *testing.T, cfg lb.Config) (*testBalancer, *observer.Observ
 }
 
 // Both the log and /status explain why a backend is out of rotation.
-func TestDownBackendReportsReason(t *testing.T) {
+func TestStatusAndLogExplainWhyBackendIsDown(t *testing.T) {
 	t.Parallel()
 	login := startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Location", "/login")
@@ -53,7 +53,7 @@ func TestDownBackendReportsReason(t *testing.T) {
 	})
 	since := bal.Status().Backends[0].Since
 	checked := time.Now()
-	eventually(t, "more checks", func() bool { return time.Since(checked) > 20*cfg.Checks.Interval })
+	eventually(t, "more health checks", func() bool { return time.Since(checked) > 20*cfg.Checks.Interval })
 
 	for _, be := range bal.Status().Backends {
 		wantState(t, be, "down", want[be.HTTP])
@@ -63,7 +63,7 @@ func TestDownBackendReportsReason(t *testing.T) {
 		}
 	}
 	if got := bal.Status().Backends[0].Since; !got.Equal(since) || since.IsZero() {
-		t.Errorf("Since was %v and is now %v, want the same non-zero time", since, got)
+		t.Errorf("time of the backend's last state change moved from %v to %v, want a constant non-zero time", since, got)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestErrorsExplainTheirCause(t *testing.T) {
 	}
 }
 
-func TestTruncatedResponseAndMissingAddressAreLogged(t *testing.T) {
+func TestLogReportsTruncatedResponseAndMemberWithoutAddress(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -187,19 +187,19 @@ func TestTruncatedResponseAndMissingAddressAreLogged(t *testing.T) {
 		return err == nil && strings.Contains(string(access), "broken: "+reason)
 	})
 	if lines := logs.FilterField(zap.String("cause", reason)).Len(); lines != 1 {
-		t.Errorf("the cause was logged %d times, want 1", lines)
+		t.Errorf("the truncated response was logged %d times, want once", lines)
 	}
 
 	n.update(func(*healthcheck.Report) {}) // an identical report must not be logged again
 	eventually(t, "the member to be logged", func() bool { return logs.FilterField(zap.String("member", "n2")).Len() > 0 })
 	if lines := logs.FilterField(zap.String("member", "n2")).Len(); lines != 1 {
-		t.Errorf("member n2 was logged %d times, want 1", lines)
+		t.Errorf("the missing address of member n2 was logged %d times, want once", lines)
 	}
 }
 
 // A backend aborts its response when the request is aborted, so both sides fail. The log should
 // blame the one that failed first.
-func TestBrokenStreamLogsWhichSideFailed(t *testing.T) {
+func TestLogSaysWhetherClientOrBackendBrokeStream(t *testing.T) {
 	t.Parallel()
 	for reason, clientFirst := range map[string]bool{"the client did not send the whole request": true, "the backend ": false} {
 		t.Run(reason, func(t *testing.T) {
@@ -250,7 +250,7 @@ func TestBrokenStreamLogsWhichSideFailed(t *testing.T) {
 				t.Errorf("access log = %s, want cause %q", access, reason)
 			}
 			if logged := logs.FilterField(zap.String("code", "response_incomplete")).Len() > 0; logged == clientFirst {
-				t.Errorf("response_incomplete logged = %v, want %v", logged, !clientFirst)
+				t.Errorf("log contains a response_incomplete error: got %v, want %v", logged, !clientFirst)
 			}
 		})
 	}
@@ -311,7 +311,7 @@ func blackholePort(t testing.TB) string {
 
 // With a custom primary path, the balancer cannot tell at startup that the backends are dengine
 // nodes. It has to report the mistake once it has checked them.
-func TestCustomPrimaryPathOnNodesIsReported(t *testing.T) {
+func TestBalancerAdvisesAgainstPrimaryPathFlagForRaftNodes(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	cfg.Checks.PrimaryPath = "/leader"

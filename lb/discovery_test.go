@@ -65,7 +65,7 @@ func (bal *testBalancer) sampleReaders(t testing.TB) (ids []string) {
 
 // Starting from a single configured node, the balancer tracks the membership as nodes are added,
 // removed while still running, and moved to new addresses.
-func TestBackendsTrackMembership(t *testing.T) {
+func TestBalancerTracksClusterMembership(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	formCluster("x", nodes...)
@@ -102,7 +102,7 @@ func TestBackendsTrackMembership(t *testing.T) {
 }
 
 // The backend is mistakenly configured with a node's health port instead of its HTTP port.
-func TestHealthPortIsUsedOnlyForDiscovery(t *testing.T) {
+func TestHealthPortGivenAsBackendIsUsedOnlyToDiscoverNodes(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	formCluster("x", nodes...)
@@ -122,9 +122,9 @@ func TestHealthPortIsUsedOnlyForDiscovery(t *testing.T) {
 		bal = startBalancer(t, cfg)
 		eventually(t, "the backend to be checked", func() bool { return bal.Status().Backends[0].State != "unchecked" })
 		be := bal.Status().Backends[0]
-		wantEqual(t, "Ready without discovery", be.Ready, false)
-		wantEqual(t, "Leader without discovery", be.Leader, false)
-		wantContains(t, "Reason without discovery", be.Reason, nodes[0].http)
+		wantEqual(t, "Ready flag of the backend with discovery off", be.Ready, false)
+		wantEqual(t, "Leader flag of the backend with discovery off", be.Leader, false)
+		wantContains(t, "failure reason with discovery off", be.Reason, nodes[0].http)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestNodeFromAnotherClusterIsIgnored(t *testing.T) {
 	c := client(t)
 	for range 6 {
 		if resp := do(t, c, "PUT", bal.url("/kv/a"), "x"); resp.body != "n1" {
-			t.Errorf("write: got %+v, want body n1", resp)
+			t.Errorf("write while another cluster's leader is among the backends: got %+v, want body n1", resp)
 		}
 	}
 	if got := bal.sampleReaders(t); !slices.Equal(got, []string{"n1", "n2"}) {
@@ -201,7 +201,7 @@ func TestWritesAreNotReplayedOnRestoredCluster(t *testing.T) {
 	}})
 
 	if r := do(t, c, "PUT", bal.url("/kv/a"), "x"); r.status != 200 {
-		t.Fatalf("write: got %+v, want status 200", r)
+		t.Fatalf("write before the restore: got %+v, want status 200", r)
 	}
 	lost := doAsync(c, "PUT", bal.url("/kv/lost"), "x")
 	eventually(t, "the write to wait for a leader", func() bool { return bal.Status().Held.Now == 1 })
@@ -224,7 +224,7 @@ func TestWritesAreNotReplayedOnRestoredCluster(t *testing.T) {
 	dc.checkExecutedOnce(t, "/kv/b", 1)
 
 	dc.withLock(func() {
-		wantEqual(t, "attempts for the write in doubt", dc.arrived["/kv/lost"], 1)
+		wantEqual(t, "attempts for the write whose response was lost", dc.arrived["/kv/lost"], 1)
 		if len(dc.opened) != 2 {
 			t.Fatalf("sessions opened = %d, want 2", len(dc.opened))
 		}
@@ -235,14 +235,14 @@ func TestWritesAreNotReplayedOnRestoredCluster(t *testing.T) {
 		}
 	})
 	if s := bal.Status(); s.Cluster != "z" {
-		t.Errorf("cluster = %q, want z", s.Cluster)
+		t.Errorf("balancer's cluster ID after the restore = %q, want z", s.Cluster)
 	}
 }
 
 // All the nodes restart with empty disks and bootstrap a new cluster. A running balancer must not
 // switch to it, and its errors should explain what to do. It resumes as soon as the old data is
 // back. A balancer started in the meantime serves the new cluster.
-func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
+func TestRunningBalancerRejectsClusterThatLostItsData(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	formCluster("x", nodes...)
@@ -271,10 +271,10 @@ func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
 	wantOutcome(t, resp, "not-applied")
 	wantBodyContains(t, resp, advice)
 	if r := do(t, client(t), "GET", bal.url("/kv/a"), ""); r.status != 503 || !strings.Contains(r.body, advice) {
-		t.Errorf("read: got %+v, want 503 with %q", r, advice)
+		t.Errorf("read after the nodes lost their data: got %+v, want 503 with %q", r, advice)
 	}
 	if r := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/readyz", ""); r.status != 503 || !strings.Contains(r.body, advice) {
-		t.Errorf("/readyz: got %+v, want 503 with %q", r, advice)
+		t.Errorf("/readyz after the nodes lost their data: got %+v, want 503 with %q", r, advice)
 	}
 
 	eventually(t, "the error to be logged", func() bool { return logs.FilterMessageSnippet(advice).Len() > 0 })

@@ -123,7 +123,7 @@ func TestEachDNSAddressBecomesBackend(t *testing.T) {
 }
 
 // When several backends share a name, writes go to the address that reports being the primary.
-func TestWritesReachLeaderBehindSharedName(t *testing.T) {
+func TestWritesReachLeaderWhenBackendsShareDNSName(t *testing.T) {
 	t.Parallel()
 	const leader = "127.0.0.12"
 	cfg, dns := startNamedService(t, func(ip string, ctx *fasthttp.RequestCtx) {
@@ -137,14 +137,14 @@ func TestWritesReachLeaderBehindSharedName(t *testing.T) {
 
 	for range 6 {
 		if resp := do(t, client(t), "POST", bal.url("/"), "x"); resp.body != leader {
-			t.Errorf("write: got %+v, want body %s", resp, leader)
+			t.Errorf("write to backends that share a DNS name: got %+v, want body %s", resp, leader)
 		}
 	}
 }
 
 // A name shared by all nodes is used only for discovery, which must keep working even if every
 // member moves.
-func TestMembersAreDiscoveredThroughSharedName(t *testing.T) {
+func TestMembersAreDiscoveredThroughSharedDNSName(t *testing.T) {
 	t.Parallel()
 	for name, ips := range map[string][]string{
 		"several addresses": {"127.0.0.11", "127.0.0.12"},
@@ -175,7 +175,7 @@ func TestMembersAreDiscoveredThroughSharedName(t *testing.T) {
 					})
 				})
 				if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.body != "n1" {
-					t.Errorf("write: got %+v, want body n1", resp)
+					t.Errorf("write after discovering the members: got %+v, want body n1", resp)
 				}
 			}
 		})

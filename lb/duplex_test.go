@@ -58,7 +58,7 @@ func echoBodies(c net.Conn, r *bufio.Reader) {
 
 // The backend echoes the body during the upload. The body is too large to fit in the socket
 // buffers, so both directions have to make progress concurrently.
-func TestResponseStreamsDuringAnUpload(t *testing.T) {
+func TestResponseIsStreamedWhileClientUploads(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("the test sends 160 MiB")
@@ -92,14 +92,14 @@ func TestChunksStreamInBothDirections(t *testing.T) {
 
 		write(t, c, "0\r\n\r\n")
 		if rest, err := io.ReadAll(body); len(rest) > 0 || err != nil {
-			t.Errorf("after the last chunk: got %q, %v; want EOF", rest, err)
+			t.Errorf("reading past the last chunk: got %q, %v; want EOF", rest, err)
 		}
 	})
 }
 
 // The backend sends a complete success response before reading the upload. The client should
 // receive it immediately, and the backend should still receive the whole body.
-func TestUploadContinuesAfterEarlySuccess(t *testing.T) {
+func TestUploadContinuesAfterBackendSendsEarly2xx(t *testing.T) {
 	t.Parallel()
 	for name, response := range map[string]string{
 		"length":  homePage,
@@ -124,12 +124,12 @@ func TestUploadContinuesAfterEarlySuccess(t *testing.T) {
 
 				write(t, c, chunkedPost+"1\r\na\r\n")
 				if r := readResponse(t, bufio.NewReader(c), "POST"); r.body != "home" && r.status != 204 {
-					t.Fatalf("response = %+v, want the backend's early response", r)
+					t.Fatalf("response during the upload = %+v, want the backend's 2xx response", r)
 				}
 
 				write(t, c, "1\r\nb\r\n0\r\n\r\n")
 				if got := <-received; got != "ab <nil> EOF" {
-					t.Errorf("backend's body, read error and next read = %q, want \"ab <nil> EOF\"", got)
+					t.Errorf("the backend read %q, want \"ab <nil> EOF\" (the whole body, no error, then a closed connection)", got)
 				}
 			})
 		})
@@ -138,7 +138,7 @@ func TestUploadContinuesAfterEarlySuccess(t *testing.T) {
 
 // After a complete non-2xx response, the rest of the upload is dropped. The backend connection has
 // to be closed too, or the backend would read the next request as part of the body.
-func TestUploadStopsAfterEarlyRejection(t *testing.T) {
+func TestUploadStopsWhenBackendRejectsIt(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		ended := make(chan error, 1)
@@ -155,7 +155,7 @@ func TestUploadStopsAfterEarlyRejection(t *testing.T) {
 			c := bal.connect(t)
 			write(t, c, "POST / HTTP/1.1\r\nHost: a\r\nFraming: "+framing+"\r\nContent-Length: 100000\r\n\r\na")
 			if got, err := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 307") || err != nil {
-				t.Errorf("%s: got %q, %v, want status 307 followed by EOF", framing, got, err)
+				t.Errorf("upload rejected by a response with %s: got %q, %v, want status 307 followed by EOF", framing, got, err)
 			}
 			if err := <-ended; err == nil {
 				t.Errorf("%s: the backend received a complete body, want it truncated", framing)
@@ -187,14 +187,14 @@ func TestBackendTimeoutExcludesUploadTime(t *testing.T) {
 			write(t, c, "0\r\n\r\n")
 
 			if got, err := io.ReadAll(readHeaders(t, c)); string(got) != "ok" || err == nil {
-				t.Errorf("body = %q, %v; want ok followed by an error when the backend times out", got, err)
+				t.Errorf("reading the response: got %q, %v; want \"ok\" and then an error from the backend timeout", got, err)
 			}
 		})
 	}
 }
 
 // Any request without a body can be upgraded, even if it is pipelined after a chunked request.
-func TestAnyRequestWithoutBodyCanUpgrade(t *testing.T) {
+func TestAnyRequestWithoutBodyCanSwitchProtocols(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		bal := start(func(c net.Conn, r *bufio.Reader) {
@@ -218,7 +218,7 @@ func TestAnyRequestWithoutBodyCanUpgrade(t *testing.T) {
 			r := bufio.NewReader(c)
 			readResponse(t, r, "POST")
 			if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 101 {
-				t.Fatalf("%q: got %+v, %v, want 101", request, resp, err)
+				t.Fatalf("upgrade request %q: got %+v, %v, want 101", request, resp, err)
 			}
 			mustRead(t, r, "early")
 			_ = c.Close()
@@ -228,7 +228,7 @@ func TestAnyRequestWithoutBodyCanUpgrade(t *testing.T) {
 
 // A chunked write to the node API is buffered even if it arrives slowly, so that it can be assigned
 // a sequence number.
-func TestSlowChunkedAPIWriteIsBuffered(t *testing.T) {
+func TestChunkedWriteIsBufferedEvenIfItArrivesSlowly(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	bal := dc.startBalancer(t, config(dc.nodes...))

@@ -15,7 +15,7 @@ import (
 
 // At the connection limit, the longest-idle connection is evicted, even if it has sent a partial
 // request. Active connections are left alone.
-func TestIdleClientsAreEvictedAtLimit(t *testing.T) {
+func TestIdleClientsAreEvictedAtConnectionLimit(t *testing.T) {
 	t.Parallel()
 	addr := cannedBackend(t, nil)
 	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // at most 6 per client address
@@ -42,7 +42,7 @@ func TestIdleClientsAreEvictedAtLimit(t *testing.T) {
 
 	for name, c := range idle {
 		if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, unix.ECONNRESET) {
-			t.Errorf("%s: got %v, want a closed connection", name, err)
+			t.Errorf("reading from idle connection (%s): got %v, want a closed connection", name, err)
 		}
 	}
 	clients := bal.Status().Clients
@@ -85,13 +85,13 @@ func TestBusyClientsAreNotEvicted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Errorf("reading the rejection's body: %v", err)
+		t.Errorf("reading the body of the 503 response: %v", err)
 	}
 
 	close(unblock)
 	for _, c := range []net.Conn{fresh, used} {
 		if resp := readResponse(t, bufio.NewReader(c), http.MethodGet); resp.status != http.StatusOK {
-			t.Errorf("waiting client: got %+v, want 200", resp)
+			t.Errorf("client with a request in flight: got %+v, want 200", resp)
 		}
 	}
 }

@@ -121,7 +121,7 @@ func FuzzForward(f *testing.F) {
 		for _, resp := range fuzzing.ParseResponses(t, in, out) {
 			isRead := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, resp.Request.Method)
 			if resp.Status >= 400 && !isRead && resp.Header.Get("Dengine-Outcome") == "" {
-				t.Errorf("%q: failed write is missing Dengine-Outcome: %+v", in, resp)
+				t.Errorf("input %q: the response to a failed write has no Dengine-Outcome header: %+v", in, resp)
 			}
 		}
 	})

@@ -135,7 +135,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	default:
 	}
 	if resp := do(t, client(t), "GET", bal.url("/next"), ""); resp.status != 200 {
-		t.Errorf("next request: got %+v, want 200", resp)
+		t.Errorf("valid request after the rejected one: got %+v, want 200", resp)
 	}
 }
 
@@ -192,16 +192,16 @@ func TestRequestHeadersAreFiltered(t *testing.T) {
 
 	sendRaw(t, bal.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if headers := <-requests; !strings.HasPrefix(headers, "GET /abs?q HTTP/1.1\r\nHost: x\r\n") {
-		t.Errorf("absolute form: got %q, want GET /abs?q with Host x", headers)
+		t.Errorf("request with an absolute URL was forwarded as %q, want GET /abs?q with Host x", headers)
 	}
 
 	sendRaw(t, bal.Addr(), "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if headers := <-requests; !strings.HasPrefix(headers, "OPTIONS * HTTP/1.1\r\n") {
-		t.Errorf("asterisk form: got %q, want OPTIONS *", headers)
+		t.Errorf("OPTIONS * was forwarded as %q, want the same request line", headers)
 	}
 }
 
-func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
+func TestBalancerKeepsXForwardedHeadersFromTrustedProxy(t *testing.T) {
 	t.Parallel()
 	addr, requests, _ := recordingBackend(t, okResponse)
 	cfg := serviceConfig(t, addr)
@@ -219,7 +219,7 @@ func TestForwardingHeadersFromTrustedProxyArePreserved(t *testing.T) {
 		"\r\nX-Real-Ip: 3.3.3.3\r\n",
 	} {
 		if strings.Count(headers, want) != 1 {
-			t.Errorf("want %q exactly once in %q", want, headers)
+			t.Errorf("header %q must appear exactly once in the forwarded request %q", want, headers)
 		}
 	}
 	if strings.Count(headers, "X-Forwarded-For") != 1 || strings.Count(headers, "X-Forwarded-Proto") != 1 {
@@ -252,7 +252,7 @@ func TestResponseHeadersAreFiltered(t *testing.T) {
 		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: ",
 	} {
 		if strings.Count(got, "\r\n"+want) != 1 {
-			t.Errorf("want %q exactly once in %q", want, got)
+			t.Errorf("header %q must appear exactly once in the response %q", want, got)
 		}
 	}
 	for _, bad := range []string{"X-Hop", "Keep-Alive", "Proxy-Authenticate", "Trailer"} {
@@ -328,7 +328,7 @@ func TestDataOnIdleConnectionIsDiscarded(t *testing.T) {
 }
 
 // Connection options are limited because each one has to be compared with every header.
-func TestConnectionOptionsAreBounded(t *testing.T) {
+func TestConnectionHeaderIsLimitedTo32Options(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := recordingBackend(t, okResponse)
 	bal := startBalancer(t, serviceConfig(t, addr))
@@ -338,9 +338,9 @@ func TestConnectionOptionsAreBounded(t *testing.T) {
 	}
 
 	if got := send(32); !strings.HasPrefix(got, "HTTP/1.1 200") {
-		t.Errorf("32 options: got %q, want 200", got)
+		t.Errorf("Connection header with 32 options: got %q, want 200", got)
 	}
 	if got := send(33); !strings.HasPrefix(got, "HTTP/1.1 400") || !strings.Contains(got, "at most 32 options") {
-		t.Errorf("33 options: got %q, want 400 mentioning the limit of 32", got)
+		t.Errorf("Connection header with 33 options: got %q, want 400 mentioning the limit of 32", got)
 	}
 }

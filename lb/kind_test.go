@@ -12,7 +12,7 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
+func TestRequestsFailFastIfBackendTypeIsMisconfigured(t *testing.T) {
 	t.Parallel()
 	forgotten, _ := startService(t, 2, func(int, string) int { return 200 })
 	forgotten.Checks.PrimaryPath = ""
@@ -27,7 +27,7 @@ func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 			for _, method := range []string{"GET", "PUT"} {
 				resp := do(t, client(t), method, bal.url("/a"), "")
 				if resp.status != http.StatusServiceUnavailable {
-					t.Fatalf("%s: status = %d, want 503", method, resp.status)
+					t.Fatalf("%s to the wrong type of backend: status = %d, want 503", method, resp.status)
 				}
 				if !strings.Contains(resp.body, advice) {
 					t.Errorf("%s: body = %s, want it to contain %q", method, resp.body, advice)
@@ -37,7 +37,7 @@ func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 			bal.waitUntilNotReady(t, advice)
 			entries := logs.FilterMessage("backend is out of rotation").All()
 			if len(entries) == 0 {
-				t.Fatal("no backend was logged as out of rotation")
+				t.Fatal("the log has no \"backend is out of rotation\" entry")
 			}
 			if reason := entries[len(entries)-1].ContextMap()["reason"].(string); !strings.Contains(reason, advice) {
 				t.Errorf("logged reason = %q, want it to contain %q", reason, advice)
@@ -46,7 +46,7 @@ func TestWrongKindOfServiceIsReportedImmediately(t *testing.T) {
 	}
 }
 
-func TestStrayNodeDoesNotAffectOtherBackends(t *testing.T) {
+func TestRaftNodeAmongGenericBackendsDoesNotDivertWrites(t *testing.T) {
 	t.Parallel()
 	stray := startNode(t, "stray")
 	stray.becomeLeader(2)
@@ -83,7 +83,7 @@ func tlsDetector(t *testing.T) (addr string, check func(port string)) {
 	}
 }
 
-func TestNodesGetTLSFromFirstByte(t *testing.T) {
+func TestFirstConnectionToNodeUsesTLS(t *testing.T) {
 	t.Parallel()
 	dir, _ := issueCerts(t)
 	api, checkAPI := tlsDetector(t)
@@ -98,7 +98,7 @@ func TestNodesGetTLSFromFirstByte(t *testing.T) {
 	checkAPI("API port")
 }
 
-func TestDiscoveredNodesInheritHTTPS(t *testing.T) {
+func TestDiscoveredNodesInheritHTTPSFromConfiguredNode(t *testing.T) {
 	t.Parallel()
 	dir, serverTLS := issueCerts(t)
 	api, checkAPI := tlsDetector(t)

@@ -35,7 +35,7 @@ func TestReloadSucceedsWhileDraining(t *testing.T) {
 	bal.waitForView(t, 1, "n1")
 
 	if resp := do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", ""); resp.status != 202 {
-		t.Fatalf("drain: got %+v, want 202", resp)
+		t.Fatalf("POST /drain: got %+v, want 202", resp)
 	}
 	cfg.Limits.IdleTimeout++
 	if err := bal.Reload(cfg); err != nil {
@@ -141,7 +141,7 @@ func TestReloadFailsAfterShutdown(t *testing.T) {
 
 // Streams and tunnels must count as in flight, because operators wait for that count to reach zero
 // during a drain.
-func TestInFlightCountsStreams(t *testing.T) {
+func TestOpenStreamsCountAsRequestsInFlight(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		req, _, err := readRequest(r)
@@ -172,14 +172,14 @@ func TestInFlightCountsStreams(t *testing.T) {
 		for got := ""; !strings.Contains(got, "hello"); {
 			b, err := r.ReadByte()
 			if err != nil {
-				t.Fatalf("%q: %v after %q, want hello", request, err, got)
+				t.Fatalf("request %q: reading the response failed with %v after %q, want \"hello\"", request, err, got)
 			}
 			got += string(b)
 		}
 
 		conns = append(conns, c)
 		if n := bal.Status().Requests.InFlight; n != int64(len(conns)) {
-			t.Errorf("%q: %d in flight, want %d", request, n, len(conns))
+			t.Errorf("after sending %q, %d requests are in flight, want %d", request, n, len(conns))
 		}
 	}
 
@@ -194,7 +194,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 
 // A client that half-closes its connection is treated as disconnected, but it can still read the
 // response, so the outcome must be accurate.
-func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
+func TestHalfClosedClientLearnsThatWriteWasNotApplied(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	path := filepath.Join(t.TempDir(), "access.log")
@@ -225,7 +225,7 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 
 // A client that half-closes after its request was forwarded must also get an accurate error, not
 // one that calls the request invalid.
-func TestHalfCloseDuringSlowRequestReturnsAccurateError(t *testing.T) {
+func TestErrorCodeIsAccurateWhenClientHalfCloses(t *testing.T) {
 	t.Parallel()
 	addr, arrived, release := blockingBackend(t)
 	defer close(release)
@@ -242,7 +242,7 @@ func TestHalfCloseDuringSlowRequestReturnsAccurateError(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r := readResponse(t, bufio.NewReader(c), "GET"); r.code() != want {
-			t.Errorf("%q: got %+v, want the code %s", request, r, want)
+			t.Errorf("request %q followed by a half-close: got %+v, want error code %s", request, r, want)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func wantOverloaded(t testing.TB, r response, message string) {
 
 // Buffered request bodies share one memory budget. Once it is exhausted, bodies are streamed
 // instead.
-func TestBufferedBodiesAreBounded(t *testing.T) {
+func TestBufferedRequestBodiesStayWithinMemoryLimit(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -47,13 +47,13 @@ func TestBufferedBodiesAreBounded(t *testing.T) {
 	eventually(t, "the slow request to be buffered", func() bool { return bal.Status().Requests.BufferedBytes >= int64(len(body)) })
 
 	if r := do(t, c, "PUT", bal.url("/kv/a"), body); r.status != 200 {
-		t.Errorf("large body: got %+v, want 200", r)
+		t.Errorf("large write while the buffer memory is in use: got %+v, want 200", r)
 	}
 	if got := peak.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
 		t.Errorf("peak buffered bytes = %d, want between %d and %d", got, len(body), lb.Tune(&cfg).Limits.MemoryBytes)
 	}
 	if r := do(t, c, "PUT", bal.url("/kv/a"), "short"); r.status != 200 {
-		t.Errorf("small body: got %+v, want 200", r)
+		t.Errorf("small write while the buffer memory is in use: got %+v, want 200", r)
 	}
 
 	write(t, slow, "x")
@@ -85,7 +85,7 @@ func TestWriteFailsWhenAllConnectionsStayBusy(t *testing.T) {
 	}
 	wantOverloaded(t, do(t, client(t), "PUT", bal.url("/kv/b"), "x"), "connections to the backend")
 	if s := bal.Status(); s.Held.Total != 1 {
-		t.Errorf("total held requests = %d, want 1", s.Held.Total)
+		t.Errorf("%d requests were queued in total, want 1", s.Held.Total)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 
 	_ = uploads[0].Close()
 	if resp := await(t, third); resp.status != 200 {
-		t.Errorf("upload that waited: got %+v, want 200", resp)
+		t.Errorf("upload that waited for a connection: got %+v, want 200", resp)
 	}
 	for range 5 {
 		if resp := do(t, c, "PUT", bal.url("/kv/b"), strings.Repeat("x", 100)); resp.status != 200 {
@@ -140,7 +140,7 @@ func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 
 // One client's slow downloads can occupy every backend connection. When another client needs a
 // connection, one of the downloads is aborted.
-func TestSlowDownloadIsEvictedForAnotherClient(t *testing.T) {
+func TestSlowDownloadIsAbortedIfAnotherClientNeedsConnection(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -172,10 +172,10 @@ func TestSlowDownloadIsEvictedForAnotherClient(t *testing.T) {
 	own := doAsync(client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1")
 	eventually(t, "the downloading client's next request to wait", func() bool { return bal.Status().Requests.InFlight == 5 })
 	if r := do(t, client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
-		t.Errorf("another client got %+v, want 200", r)
+		t.Errorf("request from a second client during the downloads: got %+v, want 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
-		t.Errorf("downloading client: got %+v, want 200", r)
+		t.Errorf("extra request from the client that is downloading: got %+v, want 200", r)
 	}
 
 	eventually(t, "the small requests to finish", func() bool { return bal.Status().Requests.InFlight <= 3 })
@@ -211,13 +211,13 @@ func TestPerClientLimitsApplyBehindProxy(t *testing.T) {
 	nodes[2].becomeLeader(2)
 	for _, ch := range held {
 		if resp := await(t, ch); resp.status != 200 {
-			t.Errorf("write that waited: got %+v, want 200", resp)
+			t.Errorf("write that waited for a leader: got %+v, want 200", resp)
 		}
 	}
 }
 
 // A client that gives up on a held write is told why the leader was rejecting it.
-func TestAbandonedWriteReportsLeaderOverload(t *testing.T) {
+func TestClientThatGivesUpLearnsWhyLeaderRejectedWrite(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -267,7 +267,7 @@ func TestRetriesBackOffWhenLeaderIsOverloaded(t *testing.T) {
 		t.Errorf("write to an overloaded leader: got %d attempts, want 2 to 15", n)
 	}
 	if s := bal.Status(); s.Held.Total != 1 {
-		t.Errorf("total held requests = %d, want 1", s.Held.Total)
+		t.Errorf("%d requests were queued in total, want 1", s.Held.Total)
 	}
 }
 
@@ -301,7 +301,7 @@ func TestBackendMayRespondBeforeReadingBody(t *testing.T) {
 			}()
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, "HTTP/1.1 413") {
-				t.Errorf("response before the body was read: got %q, %v, want 413", line, err)
+				t.Errorf("upload that the backend rejects without reading: got %q, %v, want 413", line, err)
 			}
 		})
 	}
@@ -309,7 +309,7 @@ func TestBackendMayRespondBeforeReadingBody(t *testing.T) {
 
 // If a backend rejects a request without reading the whole body, the connection must be closed.
 // Otherwise, the backend would read the next request as part of that body.
-func TestConnectionIsClosedAfterEarlyRejection(t *testing.T) {
+func TestBackendConnectionIsClosedAfterRejectedUpload(t *testing.T) {
 	t.Parallel()
 	refused := make(chan struct{})
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -345,7 +345,7 @@ func TestConnectionIsClosedAfterEarlyRejection(t *testing.T) {
 		_, _ = io.CopyN(conn, zeroReader{}, 30<<20)
 	}()
 	if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, "HTTP/1.1 503") {
-		t.Fatalf("early rejection: got %q, %v, want 503", line, err)
+		t.Fatalf("upload that the backend rejects midway: got %q, %v, want 503", line, err)
 	}
 
 	close(refused)
@@ -359,7 +359,7 @@ type zeroReader struct{}
 func (zeroReader) Read(buf []byte) (int, error) { return len(buf), nil }
 
 // A write that is waiting for a backend connection is dropped if its client disconnects.
-func TestWriteWaitingForConnectionIsDroppedOnDisconnect(t *testing.T) {
+func TestWriteStopsWaitingForBackendIfClientDisconnects(t *testing.T) {
 	t.Parallel()
 	addr, arrived, release := blockingBackend(t)
 	bal := startServiceBalancer(t, addr, func(cfg *lb.Config) {

@@ -42,6 +42,6 @@ func TestLongPollsReturnEarlyOnlyAtShutdown(t *testing.T) {
 	eventually(t, "the second poll to arrive", func() bool { return bal.Status().Requests.InFlight == 1 })
 	bal.stopForSuccessor(t)
 	if resp := await(t, poll); resp.body != "cut short" {
-		t.Errorf("long poll during a stop: body = %q, want %q", resp.body, "cut short")
+		t.Errorf("long poll during shutdown: body = %q, want %q", resp.body, "cut short")
 	}
 }

@@ -86,7 +86,7 @@ func startMuxLeader(t *testing.T, first muxResponder) (*fakeNode, *atomic.Int64)
 
 // If a muxed response is on the wrong stream, belongs to another request or is incomplete, the
 // balancer closes the mux and replays the write.
-func TestMuxRejectsMismatchedResponses(t *testing.T) {
+func TestMultiplexedWriteIsReplayedAfterInvalidResponse(t *testing.T) {
 	t.Parallel()
 	for name, first := range map[string]muxResponder{
 		"wrong stream":        func(bal uint32, r *http.Request) []byte { return frame(bal+1, validResponse(r)) },
@@ -127,13 +127,13 @@ func TestMuxRejectsMismatchedResponses(t *testing.T) {
 					t.Fatalf("%s: got %+v, want 200 with the path as its body", path, r)
 				}
 				if i > 10_000 {
-					t.Fatal("no mux was used after 10,000 writes")
+					t.Fatal("fewer than 3 of 10,000 writes used a multiplexed connection")
 				}
 			}
 
 			s := bal.Status().Session
 			wantAtLeast(t, "unanswered writes", s.UnansweredWrites, 1)
-			wantAtLeast(t, "replays", s.Replays, 1)
+			wantAtLeast(t, "number of write replays", s.Replays, 1)
 		})
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-func TestPageIsSmallAndSelfContained(t *testing.T) {
+func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 	t.Parallel()
 	bal := startBalancer(t, config(startNode(t, "n1")))
 	admin, c := "http://"+bal.AdminAddr(), client(t)
@@ -50,11 +50,11 @@ func TestPageIsSmallAndSelfContained(t *testing.T) {
 
 	for _, path := range []string{"/static/page.js", "/..%2flivepage.go", "/livepage.go"} {
 		if resp := do(t, c, "GET", admin+path, ""); resp.status != 404 {
-			t.Errorf("%s: got %+v, want 404", path, resp)
+			t.Errorf("GET %s: got %+v, want 404", path, resp)
 		}
 	}
 	if resp := do(t, c, "POST", admin+"/", ""); resp.status != 405 {
-		t.Errorf("POST: got %+v, want 405", resp)
+		t.Errorf("POST to the status page: got %+v, want 405", resp)
 	}
 }
 
@@ -102,7 +102,7 @@ func watchPage(t *testing.T, bal *testBalancer) func() pageUpdate {
 
 // A connected viewer is told about the new leader and about writes. A viewer that connects later
 // sees the failover in the history.
-func TestPageShowsAFailover(t *testing.T) {
+func TestStatusPageShowsFailover(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	nodes[0].becomeLeader(1)
@@ -138,7 +138,7 @@ func TestPageShowsAFailover(t *testing.T) {
 
 // The page shows the id that a node reports, even if it was configured only by address. Learning
 // the id must not show up as an event.
-func TestPageShowsReportedNodeIDs(t *testing.T) {
+func TestStatusPageShowsIDsReportedByNodes(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	nodes[1].becomeLeader(1)
@@ -155,7 +155,7 @@ func TestPageShowsReportedNodeIDs(t *testing.T) {
 		m = next()
 	}
 	if m.Leader != "n2" {
-		t.Errorf("leader = %q, want n2", m.Leader)
+		t.Errorf("leader on the status page = %q, want n2", m.Leader)
 	}
 
 	for _, e := range watchPage(t, bal)().Events {
@@ -165,7 +165,7 @@ func TestPageShowsReportedNodeIDs(t *testing.T) {
 	}
 }
 
-func TestViewersAreLimited(t *testing.T) {
+func TestStatusPageLimitsViewersPerClientAddress(t *testing.T) {
 	t.Parallel()
 	bal := startBalancer(t, config(startNode(t, "n1")))
 	for range 24 {
@@ -173,13 +173,13 @@ func TestViewersAreLimited(t *testing.T) {
 	}
 
 	if r := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
-		t.Errorf("viewer over the limit: got %+v, want 503 too_many_viewers", r)
+		t.Errorf("GET /events with too many viewers: got %+v, want 503 too_many_viewers", r)
 	}
 
 	other := dialWith(t, uniqueDialer(t), bal.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
 	if resp, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || resp.StatusCode != http.StatusOK {
-		t.Errorf("another client got %+v, %v, want 200", resp, err)
+		t.Errorf("GET /events from a different client address: got %+v, %v, want 200", resp, err)
 	}
 }
 
@@ -230,7 +230,7 @@ func startLauncher(t *testing.T) *fakeLauncher {
 
 // The buttons must work only from the page itself, and only with the token. No cross-site request
 // may trigger them.
-func TestButtonsRejectCrossSiteRequests(t *testing.T) {
+func TestStatusPageRejectsCrossSiteRequests(t *testing.T) {
 	t.Parallel()
 	l := startLauncher(t)
 	cfg := config(startNode(t, "n1"))
@@ -288,7 +288,7 @@ func TestButtonsRejectCrossSiteRequests(t *testing.T) {
 			t.Errorf("%s: status %s, want %s", name, got, tt.want)
 		}
 		if got := l.commands(); got != "" {
-			t.Errorf("%s: the launcher got %s, want no command", name, got)
+			t.Errorf("%s: the request sent command %s to the process launcher, want none", name, got)
 		}
 	}
 
@@ -300,10 +300,10 @@ func TestButtonsRejectCrossSiteRequests(t *testing.T) {
 	} {
 		for _, host := range []string{local, "127.0.0.1:" + port, "[::1]:" + port} {
 			if got := press("POST", path, host, "http://"+host, "same-origin", token); got != "200" {
-				t.Errorf("%s at %s: got status %s, want 200", path, host, got)
+				t.Errorf("POST %s with Host %s: got status %s, want 200", path, host, got)
 			}
 			if got := l.commands(); got != want {
-				t.Errorf("%s at %s: the launcher got %q, want %q", path, host, got, want)
+				t.Errorf("POST %s with Host %s sent commands %q to the process launcher, want %q", path, host, got, want)
 			}
 		}
 	}

@@ -54,12 +54,12 @@ func TestBalancerStaysReadyDuringFailover(t *testing.T) {
 	nodes[0].becomeFollower(3)
 	bal.waitUntilNotReady(t, "no leader")
 	if took := time.Since(lost); took < 2*time.Second {
-		t.Errorf("/readyz failed %v after the leader was lost, want at least 2s", took)
+		t.Errorf("/readyz failed only %v after the leader was lost, want it to keep passing for at least 2s", took)
 	}
 }
 
 // The balancer should detect blocked HTTP ports, and their recovery, without any client traffic.
-func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
+func TestReadinessFailsWhileBackendPortsAreBlocked(t *testing.T) {
 	t.Parallel()
 	for reason, blocked := range map[string]int{"no backend can serve reads": 3, "the leader cannot serve writes": 1} {
 		t.Run(reason, func(t *testing.T) {
@@ -78,7 +78,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 			wantState(t, bal.backend("n1"), "down", "client port")
 			metrics := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/metrics", "").body
 			if line := regexp.MustCompile(`dengine_lb_backend_(up|leader)\{.*"n1"\} 1`).FindString(metrics); line != "" {
-				t.Errorf("metrics contain %s, want 0", line)
+				t.Errorf("/metrics contains %s, want the value 0 while the node is unreachable", line)
 			}
 
 			for _, n := range nodes {
@@ -90,7 +90,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 }
 
 // For other services, one failed dial is enough to start checking the client port.
-func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
+func TestReadinessFailsWhileBackendRefusesConnections(t *testing.T) {
 	t.Parallel()
 	for name, isTCP := range map[string]bool{"http": false, "tcp": true} {
 		t.Run(name, func(t *testing.T) {
@@ -120,7 +120,7 @@ func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 	}
 }
 
-func TestNotReadyUntilClientPortResponds(t *testing.T) {
+func TestReadinessFailsUntilBackendHTTPPortResponds(t *testing.T) {
 	t.Parallel()
 	leader := startNode(t, "n1")
 	leader.becomeLeader(2)
@@ -130,12 +130,12 @@ func TestNotReadyUntilClientPortResponds(t *testing.T) {
 		bal := startBalancer(t, cfg)
 		bal.waitForReaders(t, 1)
 		if got := bal.readyz(t).status; got != http.StatusServiceUnavailable {
-			t.Errorf("%s: /readyz = %d, want 503", name, got)
+			t.Errorf("%s: /readyz returned %d while the backend is unreachable, want 503", name, got)
 		}
 	}
 }
 
-func TestNotReadyUntilDiscoveredHealthPortResponds(t *testing.T) {
+func TestReadinessFailsUntilBackendHealthPortResponds(t *testing.T) {
 	t.Parallel()
 	leader := startNode(t, "n1")
 	leader.health = blackholePort(t)
@@ -149,14 +149,14 @@ func TestNotReadyUntilDiscoveredHealthPortResponds(t *testing.T) {
 	eventually(t, "the health port to be discovered", func() bool { return bal.Status().Backends[0].Health == leader.health })
 
 	if got := bal.Status().Backends[0].State; got != "unchecked" {
-		t.Errorf("state = %q, want unchecked", got)
+		t.Errorf("backend state before its health port responds = %q, want \"unchecked\"", got)
 	}
 	if got := bal.readyz(t).status; got != http.StatusServiceUnavailable {
-		t.Errorf("/readyz = %d, want 503", got)
+		t.Errorf("/readyz returned %d before the backend's health port responded, want 503", got)
 	}
 }
 
-func TestNotReadyOnceNodesRequireTLS(t *testing.T) {
+func TestPlaintextBalancerIsNotReadyIfNodesRequireTLS(t *testing.T) {
 	t.Parallel()
 	leader := startNode(t, "n1")
 	leader.becomeLeader(2)
@@ -181,7 +181,7 @@ func TestNotReadyOnceNodesRequireTLS(t *testing.T) {
 
 // Time spent dialling counts towards the hold timeout, and the error reports how long the request
 // actually waited.
-func TestErrorReportsActualWaitTime(t *testing.T) {
+func TestTimeoutErrorSaysHowLongRequestWaited(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	lb.Tune(&cfg).Discover = false
@@ -196,7 +196,7 @@ func TestErrorReportsActualWaitTime(t *testing.T) {
 	resp := do(t, client(t), "GET", bal.url("/kv/a"), "")
 	match := regexp.MustCompile(`within (\S+); the limit is 300ms \(--hold-timeout\)`).FindStringSubmatch(resp.body)
 	if match == nil {
-		t.Fatalf("write: got %+v, want an error with the wait and the hold timeout", resp)
+		t.Fatalf("read from unreachable backends: got %+v, want an error stating the time waited and its limit", resp)
 	}
 	if waited, err := time.ParseDuration(match[1]); err != nil || waited < 3*cfg.ConnectTimeout {
 		t.Errorf("the error reports a wait of %s, want at least three connect timeouts", match[1])
@@ -204,7 +204,7 @@ func TestErrorReportsActualWaitTime(t *testing.T) {
 
 	for _, be := range bal.Status().Backends {
 		if be.Requests != 1 {
-			t.Errorf("%s had %d attempts, want 1", be.ID, be.Requests)
+			t.Errorf("backend %s was tried %d times, want once", be.ID, be.Requests)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 // If the leader dies during a write, the write is replayed on the next leader with the same
 // sequence number and the client sees no error.
-func TestWriteWithLostResponseIsReplayed(t *testing.T) {
+func TestWriteIsReplayedWhenResponseIsLost(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]func(func(*fasthttp.RequestCtx) bool) fault{
 		"executed":     func(f func(*fasthttp.RequestCtx) bool) fault { return fault{after: f} },
@@ -41,9 +41,9 @@ func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 
 			s := bal.Status()
 			wantEqual(t, "unanswered writes", s.Session.UnansweredWrites, 1)
-			wantAtLeast(t, "replays", s.Session.Replays, 1)
+			wantAtLeast(t, "number of write replays", s.Session.Replays, 1)
 			wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
-			wantEqual(t, "unknown outcomes", s.Requests.WritesInDoubt, 0)
+			wantEqual(t, "writes with an unknown outcome", s.Requests.WritesInDoubt, 0)
 		})
 	}
 }
@@ -67,7 +67,7 @@ func TestWriteWithUnknownOutcomeIsReplayed(t *testing.T) {
 
 // A response that does not echo the write's sequence number is discarded, and the write is
 // replayed.
-func TestWriteRejectsMismatchedResponses(t *testing.T) {
+func TestWriteIsReplayedIfResponseHasWrongSequenceNumber(t *testing.T) {
 	t.Parallel()
 	for name, number := range map[string]string{"no sequence number": "", "wrong sequence number": "999"} {
 		t.Run(name, func(t *testing.T) {
@@ -85,7 +85,7 @@ func TestWriteRejectsMismatchedResponses(t *testing.T) {
 			}})
 
 			cfg := config(dc.nodes...)
-			lb.Tune(&cfg).MuxThreshold = 0 // TestMuxRejectsMismatchedResponses covers muxes
+			lb.Tune(&cfg).MuxThreshold = 0 // TestMultiplexedWriteIsReplayedAfterInvalidResponse covers muxes
 			bal := dc.startBalancer(t, cfg)
 
 			wantOK(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "/kv/a")
@@ -137,7 +137,7 @@ func TestLeaderChangeAbortsHungWrites(t *testing.T) {
 }
 
 // For a write stuck on a hung leader, the hold timeout restarts when that leader is lost.
-func TestHoldTimeoutRestartsWhenLeaderIsLost(t *testing.T) {
+func TestWriteGetsFreshTimeoutWhenHungLeaderIsLost(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	release := make(chan struct{})
@@ -213,7 +213,7 @@ func TestElectionDoesNotAbortWritesUnnecessarily(t *testing.T) {
 	}
 }
 
-func TestUnnumberedWriteInDoubtIsNotReplayed(t *testing.T) {
+func TestWriteIsNotReplayedWithoutDeduplication(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		config  func(*lb.Config)
@@ -249,7 +249,7 @@ func TestUnnumberedWriteInDoubtIsNotReplayed(t *testing.T) {
 	}
 }
 
-func TestReplayWaitsForDeduplicatingLeader(t *testing.T) {
+func TestWriteIsReplayedOnlyOnLeaderThatDeduplicates(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	dc.nodes[1].update(func(r *healthcheck.Report) { r.Deduplicates = false })
@@ -263,7 +263,7 @@ func TestReplayWaitsForDeduplicatingLeader(t *testing.T) {
 	bal.waitForView(t, 3, "n2")
 	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", bal.url("/kv/b"), "x"); r.status != 200 {
-		t.Errorf("new write: got %+v, want 200", r)
+		t.Errorf("new write to a leader that does not deduplicate: got %+v, want 200", r)
 	}
 
 	dc.elect(dc.nodes[2], 4)
@@ -274,7 +274,7 @@ func TestReplayWaitsForDeduplicatingLeader(t *testing.T) {
 }
 
 // A write in doubt must never be reported as not-applied, even if later leaders reject it.
-func TestFailedReplayReportsUnknownOutcome(t *testing.T) {
+func TestWriteOutcomeIsUnknownIfRetriesFail(t *testing.T) {
 	t.Parallel()
 	rejectWith := func(code string) func(ctx *fasthttp.RequestCtx) bool {
 		return func(ctx *fasthttp.RequestCtx) bool { writeError(ctx, 503, code, "not-applied"); return true }
@@ -347,7 +347,7 @@ func TestFailedReplayReportsUnknownOutcome(t *testing.T) {
 }
 
 // A rejected replay leaves the write in doubt, so the balancer keeps retrying.
-func TestReplayContinuesAfterRejections(t *testing.T) {
+func TestBalancerKeepsReplayingWriteAfterRejections(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	bal := dc.startBalancer(t, config(dc.nodes...))
@@ -372,7 +372,7 @@ func TestReplayContinuesAfterRejections(t *testing.T) {
 
 // If the client disconnects while its write is waiting to be replayed, the write is dropped and its
 // sequence number is released.
-func TestDisconnectCancelsReplay(t *testing.T) {
+func TestWriteIsNotReplayedAfterClientDisconnects(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	bal := dc.startBalancer(t, config(dc.nodes...))
@@ -393,14 +393,14 @@ func TestDisconnectCancelsReplay(t *testing.T) {
 	eventually(t, "the write to be dropped", func() bool { s := bal.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
 
 	dc.withLock(func() {
-		wantEqual(t, "attempts", dc.arrived["/kv/a"], 1)
-		wantEqual(t, "executions", dc.executed["/kv/a"], 0)
+		wantEqual(t, "times the request was sent", dc.arrived["/kv/a"], 1)
+		wantEqual(t, "times the write was executed", dc.executed["/kv/a"], 0)
 	})
 }
 
 // A client that half-closes its connection is treated as disconnected, but must still be told that
 // the outcome is unknown.
-func TestHalfClosedClientIsToldOutcomeIsUnknown(t *testing.T) {
+func TestUnknownWriteOutcomeIsReportedAfterClientHalfCloses(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	bal := dc.startBalancer(t, config(dc.nodes...))
@@ -500,7 +500,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 
 	s := bal.Status()
 	wantEqual(t, "sequence numbers in use", s.Session.InFlight, 0)
-	wantAtLeast(t, "replays", s.Session.Replays, 1)
+	wantAtLeast(t, "number of write replays", s.Session.Replays, 1)
 	wantAtLeast(t, "aborted connections", s.Session.AbortedConnections, 1)
 	t.Logf("session status: %+v", s.Session)
 }
@@ -539,6 +539,6 @@ func TestSilentlyLostWriteIsReplayed(t *testing.T) {
 	}
 
 	if resp := await(t, lost); resp.status != 200 {
-		t.Errorf("lost write: got %+v, want 200", resp)
+		t.Errorf("write whose first attempt was lost: got %+v, want 200", resp)
 	}
 }

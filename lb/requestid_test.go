@@ -29,18 +29,18 @@ func TestClientAndBackendSeeSameRequestID(t *testing.T) {
 	for _, given := range []string{"", "abc-123", strings.Repeat("a", 128), strings.Repeat("a", 129), `"x"`, "a b", "", "abc-123"} {
 		resp := do(t, c, "GET", bal.url("/kv/a"), "", "X-Request-Id", given, "Traceparent", "00-1-2-01")
 		if ids := resp.header["X-Request-Id"]; !slices.Equal(ids, []string{resp.body}) {
-			t.Errorf("id %q: client received %q, want the backend's id %q", given, ids, resp.body)
+			t.Errorf("sent X-Request-Id %q: the response has %q, want %q as seen by the backend", given, ids, resp.body)
 		}
 
 		switch valid := given == "abc-123" || len(given) == 128; {
 		case valid:
 			wantEqual(t, "forwarded id", resp.body, given)
 		case resp.body == given:
-			t.Errorf("invalid id %q was forwarded, want a generated one", given)
+			t.Errorf("invalid request ID %q was forwarded, want a generated one", given)
 		case len(resp.body) != 16:
-			t.Errorf("id %q: generated %q, want 16 characters", given, resp.body)
+			t.Errorf("request ID %q was replaced with %q, want a 16-character ID", given, resp.body)
 		case seen[resp.body]:
-			t.Errorf("id %q: generated duplicate id %q", given, resp.body)
+			t.Errorf("request ID %q was replaced with %q, which was already used", given, resp.body)
 		}
 		seen[resp.body] = true
 	}

@@ -38,7 +38,7 @@ func serveUpgrades(c net.Conn, r *bufio.Reader) {
 
 // During a handover, the balancer keeps serving new connections while it waits for an upload to
 // finish. Tunnels do not delay shutdown.
-func TestHandOverServesNewConnections(t *testing.T) {
+func TestNewClientsAreServedDuringGracefulRestart(t *testing.T) {
 	t.Parallel()
 	bal := startServiceBalancer(t, rawBackend(t, serveUpgrades), func(cfg *lb.Config) { cfg.DrainTimeout = 3 * waitTimeout })
 	tunnel := dial(t, bal.Addr())
@@ -57,7 +57,7 @@ func TestHandOverServesNewConnections(t *testing.T) {
 
 	write(t, upload, "b")
 	if r := readResponse(t, bufio.NewReader(upload), "PUT"); r.status != 200 {
-		t.Errorf("upload: got %+v, want 200", r)
+		t.Errorf("upload during a graceful restart: got %+v, want 200", r)
 	}
 	bal.waitForExit(t)
 	if bal.err != nil {
@@ -66,7 +66,7 @@ func TestHandOverServesNewConnections(t *testing.T) {
 }
 
 // A request that never completes is aborted when the drain timeout expires.
-func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
+func TestGracefulRestartAbortsRequestsAfterDrainTimeout(t *testing.T) {
 	t.Parallel()
 	bal := startServiceBalancer(t, rawBackend(t, serveUpgrades), func(cfg *lb.Config) { cfg.DrainTimeout = 50 * time.Millisecond })
 	write(t, dial(t, bal.Addr()), "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
@@ -80,7 +80,7 @@ func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
 }
 
 // In TCP mode, both ports keep accepting connections as long as an older connection is open.
-func TestHandOverServesNewTCPConnections(t *testing.T) {
+func TestNewTCPClientsAreServedDuringGracefulRestart(t *testing.T) {
 	t.Parallel()
 	var replicas string
 	bal := startTCP(t, func(cfg *lb.Config) {
@@ -89,7 +89,7 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 	}, startDB(t, "a", 200, 503))
 	old := connect(t, bal.Addr())
 	if got := old.query(); got != "a" {
-		t.Fatalf("response = %q, want a", got)
+		t.Fatalf("query before the restart was answered by %q, want database \"a\"", got)
 	}
 
 	bal.stopForSuccessor(t)
@@ -97,7 +97,7 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 		for _, addr := range []string{bal.Addr(), replicas} {
 			s := connect(t, addr)
 			if got := s.query(); got != "a" {
-				t.Fatalf("new connection to %s during the drain: response = %q, want a", addr, got)
+				t.Fatalf("query to %s during the drain was answered by %q, want database \"a\"", addr, got)
 			}
 			_ = s.Close()
 		}
@@ -109,7 +109,7 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 
 // A write that is fully received just before the ports close is allowed to exceed
 // shortRequestTimeout, because aborting it would leave its outcome unknown.
-func TestHandOverFinishesASlowWrite(t *testing.T) {
+func TestGracefulRestartLetsSlowWriteFinish(t *testing.T) {
 	t.Parallel()
 	const backendTime = 1500 * time.Millisecond
 	slow := func(c net.Conn, r *bufio.Reader) {
@@ -127,6 +127,6 @@ func TestHandOverFinishesASlowWrite(t *testing.T) {
 
 	bal.stopForSuccessor(t)
 	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
-		t.Errorf("write: got %+v, want 200", r)
+		t.Errorf("slow write during a graceful restart: got %+v, want 200", r)
 	}
 }

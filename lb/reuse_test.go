@@ -163,21 +163,21 @@ func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 			for _, path := range []string{"/short", "/streamed"} {
 				do(t, c, "GET", bal.url(path), "", login...)
 				if got := do(t, c, "GET", bal.url("/visit"), "").body; got != "none" {
-					t.Fatalf("after %q, the next request inherited the login from %s", login, got)
+					t.Fatalf("after a login with header %q, the next request reused the authenticated connection of %s", login, got)
 				}
 			}
 		}
 
 		do(t, c, "GET", bal.url("/short"), "", "Authorization", "Bearer NTLM")
 		if got := do(t, c, "GET", bal.url("/visit"), "").body; got != "/short" {
-			t.Errorf("after a bearer token, connection's user = %q, want /short (connection reused)", got)
+			t.Errorf("the backend identified the connection as %q, want /short: a bearer token must not prevent reuse", got)
 		}
 	})
 }
 
 // Some servers, such as Python's http.server, parse a body as the next request if the handler does
 // not read it. The response to that smuggled request must not reach the next client.
-func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
+func TestConnectionIsNotReusedAfterUnexpectedRequestBody(t *testing.T) {
 	t.Parallel()
 	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		bal := start(func(c net.Conn, r *bufio.Reader) {
@@ -231,7 +231,7 @@ func TestUploadRejectionIsRelayedImmediately(t *testing.T) {
 
 		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || resp.StatusCode != 403 {
-			t.Errorf("response = %+v, %v; want status 403", resp, err)
+			t.Errorf("response to the rejected upload = %+v, %v; want status 403", resp, err)
 		}
 	})
 }

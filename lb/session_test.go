@@ -22,7 +22,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	// The balancer must overwrite a client-supplied session and sequence number.
 	resp := do(t, c, "PUT", bal.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if resp.status != 200 || resp.body != "/kv/a" {
-		t.Fatalf("write: got %+v, want status 200 with body /kv/a", resp)
+		t.Fatalf("write with client-supplied session headers: got %+v, want status 200 with body /kv/a", resp)
 	}
 	for name := range resp.header {
 		if strings.EqualFold(name, "Dengine-Sequence") || strings.EqualFold(name, "Dengine-Session") {
@@ -35,7 +35,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	dc.withLock(func() {
 		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 1025", "/kv/c": " 2049"} {
 			if dc.sequences[path][dc.opened[0]+want] != 1 {
-				t.Errorf("%s: sequence numbers = %v, want %q once", path, dc.sequences[path], dc.opened[0]+want)
+				t.Errorf("write to %s: attempts per sequence number = %v, want one with %q", path, dc.sequences[path], dc.opened[0]+want)
 			}
 		}
 	})
@@ -43,7 +43,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	s := bal.Status().Session
 	wantEqual(t, "session state", s.State, "open")
 	wantEqual(t, "sequence numbers in use", s.InFlight, 0)
-	wantEqual(t, "replays", s.Replays, 0)
+	wantEqual(t, "number of write replays", s.Replays, 0)
 	wantEqual(t, "unanswered writes", s.UnansweredWrites, 0)
 }
 
@@ -56,7 +56,7 @@ func TestClientsCannotManageSessions(t *testing.T) {
 	for _, method := range []string{"DELETE", "PUT", "POST"} {
 		resp := do(t, client(t), method, bal.url("/dengine/session"), "", "Dengine-Session", "new")
 		if resp.status == 200 {
-			t.Errorf("%s: got %+v, want an error status", method, resp)
+			t.Errorf("%s /dengine/session from a client: got %+v, want an error status", method, resp)
 		}
 	}
 
@@ -67,7 +67,7 @@ func TestClientsCannotManageSessions(t *testing.T) {
 	})
 }
 
-func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
+func TestBalancerRenewsIdleSessionAndClosesItAtShutdown(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	dc.withLock(func() { dc.timeoutMillis = 90 })
@@ -104,7 +104,7 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	})
 }
 
-func TestWriteWaitsForTheSession(t *testing.T) {
+func TestWriteWaitsUntilBalancerOpensSession(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	slow := make(chan struct{})
@@ -118,13 +118,13 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	eventually(t, "the write to arrive", func() bool { return bal.Status().Requests.InFlight == 1 })
 	close(slow)
 	if resp := await(t, pending); resp.status != 200 {
-		t.Fatalf("write: got %+v, want status 200", resp)
+		t.Fatalf("write that waited for the session to open: got %+v, want status 200", resp)
 	}
 
 	dc.withLock(func() { wantEqual(t, "sequence numbers used", len(dc.sequences["/kv/a"]), 1) })
 }
 
-func TestWriteKeepsDeduplicationAfterTransientSessionFailure(t *testing.T) {
+func TestWriteIsDeduplicatedEvenIfSessionFailsToOpenAtFirst(t *testing.T) {
 	t.Parallel()
 	for _, status := range []int{408, 429, 500, 502, 503, 504} {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
@@ -142,7 +142,7 @@ func TestWriteKeepsDeduplicationAfterTransientSessionFailure(t *testing.T) {
 			eventually(t, "the first session request to fail", failed.Load)
 
 			if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.status != 200 {
-				t.Fatalf("status = %d, want 200", resp.status)
+				t.Fatalf("write after a failed attempt to open a session: status = %d, want 200", resp.status)
 			}
 			dc.withLock(func() {
 				if got := dc.unnumbered["/kv/a"]; got != 0 {
@@ -197,7 +197,7 @@ func TestWriteProceedsWhenSessionIsUnavailable(t *testing.T) {
 
 			for range 3 {
 				if r := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); r.status != 200 {
-					t.Fatalf("write: got %+v, want status 200", r)
+					t.Fatalf("write without a session: got %+v, want status 200", r)
 				}
 			}
 			if s := bal.Status().Session; s.State != tt.state {
@@ -227,7 +227,7 @@ func TestExpiredSessionIsReplaced(t *testing.T) {
 
 		expire(dc)
 		if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.status != 200 || resp.body != "/kv/a" {
-			t.Fatalf("write: got %+v, want status 200 with body /kv/a", resp)
+			t.Fatalf("write after the session expired: got %+v, want status 200 with body /kv/a", resp)
 		}
 		dc.checkExecutedOnce(t, "/kv/a", 2)
 		dc.withLock(func() {
@@ -271,7 +271,7 @@ func TestExpiredSessionIsReplaced(t *testing.T) {
 }
 
 // When all slots are in use, a write waits for one instead of being sent without a sequence number.
-func TestWriteWaitsForFreeSlot(t *testing.T) {
+func TestWriteWaitsWhenNoSequenceNumberIsAvailable(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	dc.withLock(func() { dc.slots = 2 })
@@ -324,7 +324,7 @@ func TestWriteWaitsForFreeSlot(t *testing.T) {
 
 // A temporarily rejected write releases its sequence number while it waits. Otherwise, such writes
 // could exhaust the slots.
-func TestRejectedWriteReleasesItsSlot(t *testing.T) {
+func TestRejectedWriteReleasesItsSequenceNumber(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	dc.withLock(func() { dc.slots = 1 })
@@ -351,7 +351,7 @@ func TestRejectedWriteReleasesItsSlot(t *testing.T) {
 	open.Store(true)
 	wantStatus(t, await(t, pending), 200)
 	dc.withLock(func() {
-		wantEqual(t, "executions", dc.executed["/kv/refused"], 1)
+		wantEqual(t, "times the write was executed", dc.executed["/kv/refused"], 1)
 		wantEqual(t, "attempts without a sequence number", dc.unnumbered["/kv/refused"], 0)
 	})
 }

@@ -59,13 +59,13 @@ func TestNodeOnSlowLinkStaysUp(t *testing.T) {
 
 			tooLargeForMux := strings.Repeat("x", 20_000)
 			if r := do(t, client(t), "PUT", bal.url("/kv/a"), tooLargeForMux); r.status != 200 {
-				t.Fatalf("write: got %+v, want status 200", r)
+				t.Fatalf("write over a slow link: got %+v, want status 200", r)
 			}
 			if r := do(t, client(t), "GET", bal.url("/kv/a"), ""); r.status != 200 {
-				t.Fatalf("read: got %+v, want status 200", r)
+				t.Fatalf("read over a slow link: got %+v, want status 200", r)
 			}
 
-			eventually(t, "the muxes to open", bal.HasMuxes)
+			eventually(t, "the multiplexed connections to open", bal.HasMuxes)
 			var downAt time.Time
 			eventually(t, "the node to stay up for several checks", func() bool {
 				if downAt.IsZero() || !bal.Status().Backends[0].Up {
@@ -79,7 +79,7 @@ func TestNodeOnSlowLinkStaysUp(t *testing.T) {
 
 // On slow disks, opening a session is as slow as any other write. Writes must wait for it, because
 // they could not survive a failover without a sequence number.
-func TestSessionOpensOnSlowDisks(t *testing.T) {
+func TestBalancerOpensSessionEvenIfNodesHaveSlowDisks(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	leader := dc.nodes[0]
@@ -92,7 +92,7 @@ func TestSessionOpensOnSlowDisks(t *testing.T) {
 	bal := startBalancer(t, configWithDefaultTimeouts(dc.nodes...))
 
 	if resp := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); resp.status != 200 {
-		t.Fatalf("write: got %+v, want status 200", resp)
+		t.Fatalf("write to a cluster with slow disks: got %+v, want status 200", resp)
 	}
 	dc.withLock(func() {
 		wantEqual(t, "sessions opened", len(dc.opened), 1)
@@ -101,7 +101,7 @@ func TestSessionOpensOnSlowDisks(t *testing.T) {
 }
 
 // When every node slows down, only the first few reads should be sent twice.
-func TestSlowClusterGetsEachReadOnce(t *testing.T) {
+func TestBalancerStopsResendingReadsWhenAllNodesAreSlow(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	var arrived atomic.Int64
@@ -128,7 +128,7 @@ func TestSlowClusterGetsEachReadOnce(t *testing.T) {
 			}
 			for _, ch := range replies {
 				if resp := await(t, ch); resp.status != 200 {
-					t.Fatalf("write: got %+v, want status 200", resp)
+					t.Fatalf("read from a slow cluster: got %+v, want status 200", resp)
 				}
 			}
 		}
@@ -152,14 +152,14 @@ func TestReadsFailOverQuicklyFromUnresponsiveNode(t *testing.T) {
 			eventually(t, "reads to fail over within 600ms", func() bool {
 				bal := dc.startBalancer(t, cfg)
 				defer bal.stop()
-				eventually(t, "the muxes to open", func() bool { return muxFrom == 0 || bal.HasMuxes() })
+				eventually(t, "the multiplexed connections to open", func() bool { return muxFrom == 0 || bal.HasMuxes() })
 
 				heal := network.Isolate("n2")
 				defer heal()
 				start := time.Now()
 				for range dc.nodes {
 					if resp := do(t, c, "GET", bal.url("/kv/a"), ""); resp.status != 200 {
-						t.Fatalf("read: got %+v, want status 200", resp)
+						t.Fatalf("read while n2 is unreachable: got %+v, want status 200", resp)
 					}
 				}
 				return time.Since(start) < 600*time.Millisecond

@@ -76,25 +76,25 @@ func (s *takeover) replaceLeader(t *testing.T, oldStatus int64) {
 func checkUnknownOutcome(t *testing.T, status int, header http.Header) {
 	t.Helper()
 	if status != http.StatusGatewayTimeout {
-		t.Errorf("status = %d, want 504", status)
+		t.Errorf("write to a hung leader that was replaced: status = %d, want 504", status)
 	}
 	if got := header.Get("Dengine-Outcome"); got != "unknown" {
-		t.Errorf("outcome = %q, want unknown", got)
+		t.Errorf("write to a hung leader that was replaced: Dengine-Outcome = %q, want unknown", got)
 	}
 }
 
-func TestStrandedReadFailsOver(t *testing.T) {
+func TestReadFailsOverWhenHungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	s := startTakeover(t)
 	pending := doAsync(client(t), "GET", s.url("/a"), "")
 	s.replaceLeader(t, noAnswer)
 
 	if got := await(t, pending).body; got != "new" {
-		t.Errorf("body = %q, want new", got)
+		t.Errorf("the read was answered by %q, want the new leader", got)
 	}
 }
 
-func TestStrandedWriteFails(t *testing.T) {
+func TestWriteReturns504WhenHungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	for name, status := range map[string]int64{"leader dies": noAnswer, "leader steps down and then dies": 503} {
 		t.Run(name, func(t *testing.T) {
@@ -109,7 +109,7 @@ func TestStrandedWriteFails(t *testing.T) {
 	}
 }
 
-func TestStrandedUploadFails(t *testing.T) {
+func TestUploadReturns504WhenHungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	s := startTakeover(t)
 	conn := dial(t, s.Addr())
@@ -129,12 +129,12 @@ func TestWriteCompletesOnLeaderThatSteppedDown(t *testing.T) {
 	// Waiting requests are checked at least once a second.
 	select {
 	case resp := <-pending:
-		t.Fatalf("the write was aborted: %+v", resp)
+		t.Fatalf("the write was aborted when the leader stepped down: %+v", resp)
 	case <-time.After(time.Second):
 	}
 
 	s.release()
 	if got := await(t, pending).body; got != "old" {
-		t.Errorf("body = %q, want old", got)
+		t.Errorf("the write was answered by %q, want the old leader", got)
 	}
 }

@@ -93,7 +93,7 @@ func TestClientCanDetectTruncatedResponse(t *testing.T) {
 			}
 			defer resp.Body.Close()
 			if b, err := io.ReadAll(resp.Body); err == nil {
-				t.Errorf("read truncated body %q without an error", b)
+				t.Errorf("reading the truncated body %q succeeded, want an error", b)
 			}
 		})
 	}
@@ -127,7 +127,7 @@ func TestLargeBodiesRoundTrip(t *testing.T) {
 
 			resp, err := c.Do(req)
 			if err != nil {
-				t.Fatalf("%d bytes, length known %v: %v", size, knownLength, err)
+				t.Fatalf("sending %d bytes (with Content-Length: %v): %v", size, knownLength, err)
 			}
 			got, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
@@ -181,13 +181,13 @@ func TestRequestBodyIsStreamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := io.ReadAll(resp.Body); err != nil || string(b) != "last" {
-		t.Errorf("response: got %q, %v, want \"last\"", b, err)
+		t.Errorf("response to the streamed request: got %q, %v, want \"last\"", b, err)
 	}
 }
 
 // If the client disconnects in the middle of a streamed body, the backend must see a truncated
 // request.
-func TestAbandonedStreamIsNotCompleted(t *testing.T) {
+func TestBackendSeesTruncatedBodyWhenClientAbortsUpload(t *testing.T) {
 	t.Parallel()
 	result := make(chan error, 1)
 	var forwarded atomic.Bool
@@ -317,12 +317,12 @@ func TestHTTP10ClientsAreSupported(t *testing.T) {
 	c := dial(t, bal.Addr())
 	_, _ = io.WriteString(c, "GET /broken HTTP/1.0\r\nHost: x\r\n\r\n")
 	if got, err := io.ReadAll(c); err == nil { // a clean EOF would make the response look complete
-		t.Errorf("read truncated response %q without an error", got)
+		t.Errorf("reading the truncated response %q succeeded, want an error", got)
 	}
 	eventually(t, "the connections to close", func() bool { return bal.Status().Clients.Open == 0 })
 }
 
-func TestOnlyValidUpgradesOpenTunnel(t *testing.T) {
+func TestOnlyValidUpgradeRequestsOpenTunnels(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		req, _, err := readRequest(r)
@@ -350,9 +350,9 @@ func TestOnlyValidUpgradesOpenTunnel(t *testing.T) {
 		t.Fatalf("reading the upgrade response: %v", err)
 	}
 	if resp.StatusCode != 101 {
-		t.Fatalf("status = %d, want 101", resp.StatusCode)
+		t.Fatalf("WebSocket upgrade: status = %d, want 101", resp.StatusCode)
 	}
-	wantEqual(t, "Upgrade", resp.Header.Get("Upgrade"), "websocket")
+	wantEqual(t, "Upgrade header", resp.Header.Get("Upgrade"), "websocket")
 	wantEqual(t, "Sec-WebSocket-Accept", resp.Header.Get("Sec-Websocket-Accept"), "yes")
 
 	mustRead(t, r, "welcomeearly")

@@ -140,7 +140,7 @@ func (s *stressClient) checkResponse(r *bufio.Reader, req *http.Request) bool {
 	case err != nil: // a large response was truncated
 		return false
 	case resp.StatusCode == http.StatusOK && strings.TrimRight(string(body), " ") != req.URL.Path:
-		s.t.Errorf("%s %s got %.80q, want its own path", req.Method, req.URL, body)
+		s.t.Errorf("%s %s: body = %.80q, want the request's path", req.Method, req.URL, body)
 	case resp.StatusCode != http.StatusOK && outcome == "not-applied":
 		s.notApplied = append(s.notApplied, req.URL.Path)
 	case resp.StatusCode != http.StatusOK && req.Method == http.MethodPut && outcome != "unknown":
@@ -215,7 +215,7 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 		for _, path := range s.notApplied {
 			dc.withLock(func() {
 				if dc.executed[path] > 0 {
-					t.Errorf("%s was executed, but its outcome was not-applied", path)
+					t.Errorf("the write to %s was executed, but the client was told that it was not applied", path)
 				}
 			})
 		}
@@ -225,13 +225,13 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 		s := bal.Status()
 		return s.Requests.InFlight == 0 && s.Session.InFlight == 0 && s.Clients.Open == 0 && len(bal.Audit()) == 0
 	})
-	wantAtLeast(t, "muxed writes", bal.MuxedWrites(), 1)
-	wantAtLeast(t, "muxed reads", bal.MuxedReads(), 1)
+	wantAtLeast(t, "multiplexed writes", bal.MuxedWrites(), 1)
+	wantAtLeast(t, "multiplexed reads", bal.MuxedReads(), 1)
 }
 
 // A muxed write stuck on a hung leader must not block shutdown once its client has received an
 // error or disconnected.
-func TestHungMuxDoesNotBlockShutdown(t *testing.T) {
+func TestHungMultiplexedWriteDoesNotBlockShutdown(t *testing.T) {
 	t.Parallel()
 	for name, disconnect := range map[string]bool{"write timed out": false, "client disconnected": true} {
 		t.Run(name, func(t *testing.T) {
@@ -256,14 +256,14 @@ func TestHungMuxDoesNotBlockShutdown(t *testing.T) {
 			bal := dc.startBalancer(t, cfg)
 
 			c := dial(t, bal.Addr())
-			eventually(t, "the muxes to open", bal.HasMuxes)
+			eventually(t, "the multiplexed connections to open", bal.HasMuxes)
 			write(t, c, "PUT /kv/hang HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 			<-arrived
 			if disconnect {
 				_ = c.(*net.TCPConn).SetLinger(0)
 				_ = c.Close()
 			} else if resp := readResponse(t, bufio.NewReader(c), http.MethodPut); resp.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("hung write: got %+v, want outcome unknown", resp)
+				t.Errorf("write to a hung leader: got %+v, want outcome unknown", resp)
 			}
 
 			bal.stop()

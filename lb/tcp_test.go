@@ -69,7 +69,7 @@ func (d *fakeDB) setHealth(primary, replica int32) {
 // waitForPortCheck waits for the balancer's initial connection, and excludes it from the session count.
 func (d *fakeDB) waitForPortCheck(t testing.TB) {
 	t.Helper()
-	eventually(t, "the port check", func() bool { return d.sessions.CompareAndSwap(1, 0) })
+	eventually(t, "the balancer to probe the database port", func() bool { return d.sessions.CompareAndSwap(1, 0) })
 }
 
 // startTCP starts a balancer in TCP mode in front of the given databases. configure may be nil.
@@ -129,7 +129,7 @@ func (s dbSession) nothingReceived(t testing.TB) bool {
 // New connections are held while no database accepts writes. That covers the old primary's
 // shutdown, when /primary still returns 200, and the promotion, when both /primary and /replica do.
 // The shutdown itself does not close existing connections.
-func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
+func TestTCPProxyQueuesConnectionsWhilePrimaryChanges(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
 	bal := startTCP(t, nil, a, b)
@@ -138,7 +138,7 @@ func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
 
 	next := watchPage(t, bal)
 	if m := next(); !m.TCP {
-		t.Errorf("live page update = %+v, want TCP mode", m)
+		t.Errorf("status page update = %+v, want it to report TCP mode", m)
 	}
 
 	idle := connect(t, bal.Addr())
@@ -149,7 +149,7 @@ func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
 	a.stopping.Store(true)
 	bal.waitForView(t, 1, "")
 	if got := idle.query(); got != "a" {
-		t.Errorf("query during the primary's shutdown = %q, want a", got)
+		t.Errorf("query during the primary's shutdown was answered by %q, want database \"a\"", got)
 	}
 
 	waiting := connect(t, bal.Addr())
@@ -161,9 +161,9 @@ func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
 
 	b.setHealth(200, 200)
 	seen := b.checks.Load()
-	eventually(t, "five checks", func() bool { return b.checks.Load() >= seen+5 })
+	eventually(t, "five health checks", func() bool { return b.checks.Load() >= seen+5 })
 	if !waiting.nothingReceived(t) {
-		t.Error("connection was answered or closed during the promotion, want it held")
+		t.Error("a new connection was answered or closed while the replica was being promoted, want it to wait")
 	}
 	wantEqual(t, "connections to b during its promotion", b.sessions.Load(), 0)
 
@@ -184,7 +184,7 @@ func TestTCPHoldsConnectionsDuringSwitchover(t *testing.T) {
 	wantEqual(t, "held connections in /status", bal.Status().Held.Total, 1)
 }
 
-func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
+func TestTCPBackendCanUseOnePortForTrafficAndHealthChecks(t *testing.T) {
 	t.Parallel()
 	addr := startDB(t, "a", 200, 503).health
 	bal := startTCP(t, func(cfg *lb.Config) {
@@ -192,7 +192,7 @@ func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
 	})
 
 	if resp := do(t, client(t), "GET", bal.url("/"), ""); resp.status != 200 {
-		t.Errorf("status = %d, want 200", resp.status)
+		t.Errorf("GET through the TCP proxy: status = %d, want 200", resp.status)
 	}
 }
 
@@ -208,7 +208,7 @@ func TestTCPConnectionsSurviveHealthCheckTimeouts(t *testing.T) {
 	a.setHealth(0, 0)
 	bal.waitForView(t, 1, "")
 	if got := s.query(); got != "a" {
-		t.Errorf("query while health checks time out = %q, want a", got)
+		t.Errorf("while health checks time out, a query was answered by %q, want database \"a\"", got)
 	}
 
 	b.setHealth(200, 503)
@@ -219,7 +219,7 @@ func TestTCPConnectionsSurviveHealthCheckTimeouts(t *testing.T) {
 
 // If two databases claim to be the primary, the later claim wins, even if the first database comes
 // back after being unresponsive.
-func TestTCPLaterClaimWins(t *testing.T) {
+func TestTCPProxyPrefersNewerOfTwoPrimaries(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
 	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
@@ -233,11 +233,11 @@ func TestTCPLaterClaimWins(t *testing.T) {
 	bal.waitForView(t, 2, "b")
 
 	if got := connect(t, bal.Addr()).query(); got != "b" {
-		t.Errorf("connected to %q, want the database with the later claim", got)
+		t.Errorf("connected to %q, want the database that became primary most recently", got)
 	}
 }
 
-func TestTCPBalancesAcrossReplicas(t *testing.T) {
+func TestTCPProxyBalancesAcrossReplicas(t *testing.T) {
 	t.Parallel()
 	a, b, c := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200), startDB(t, "c", 503, 200)
 	var replicas string
@@ -260,7 +260,7 @@ func TestTCPBalancesAcrossReplicas(t *testing.T) {
 	bal.waitForView(t, 1, "a")
 	for _, s := range all {
 		if s.query() == "" {
-			t.Error("replica connection was closed after a failed check, want it kept open")
+			t.Error("connection to a replica was closed after a failed health check, want it kept open")
 		}
 	}
 
@@ -271,7 +271,7 @@ func TestTCPBalancesAcrossReplicas(t *testing.T) {
 
 // If the replicas pass their checks but drop connections, a connection falls back to the primary. If
 // the primary drops them too, the connection is closed at the hold timeout and frees its slot.
-func TestTCPFallsBackWhenReplicasAreUnreachable(t *testing.T) {
+func TestTCPProxyUsesPrimaryWhenReplicasAreUnreachable(t *testing.T) {
 	t.Parallel()
 	for _, want := range []string{"a", ""} {
 		t.Run("answer="+want, func(t *testing.T) {
@@ -292,23 +292,23 @@ func TestTCPFallsBackWhenReplicasAreUnreachable(t *testing.T) {
 
 			s := connect(t, replicas)
 			if got := s.query(); got != want {
-				t.Errorf("answer = %q, want %q", got, want)
+				t.Errorf("with the replicas unreachable, a query was answered by %q, want %q", got, want)
 			}
 			_ = s.Close()
-			eventually(t, "the slot to be freed", func() bool { return bal.Status().Clients.Open == 0 })
+			eventually(t, "the client connection to close", func() bool { return bal.Status().Clients.Open == 0 })
 
 			wantAttempts := uint64(2)
 			if want == "" {
 				wantAttempts = 1
 			}
 			if be := bal.Status().Backends; be[1].Requests+be[2].Requests != wantAttempts {
-				t.Errorf("the replicas had %d and %d attempts, want %d in total", be[1].Requests, be[2].Requests, wantAttempts)
+				t.Errorf("the two replicas were dialled %d and %d times, want %d in total", be[1].Requests, be[2].Requests, wantAttempts)
 			}
 		})
 	}
 }
 
-func TestTCPHoldsConnectionsAtBackendLimit(t *testing.T) {
+func TestTCPProxyQueuesConnectionsWhenBackendIsFull(t *testing.T) {
 	t.Parallel()
 	a := startDB(t, "a", 200, 503)
 	bal := startTCP(t, func(cfg *lb.Config) { cfg.BackendConns = 1 }, a)
@@ -323,7 +323,7 @@ func TestTCPHoldsConnectionsAtBackendLimit(t *testing.T) {
 
 	_ = first.Close()
 	if got := second.query(); got != "a" {
-		t.Errorf("query after a slot was freed = %q, want a", got)
+		t.Errorf("query on the queued connection was answered by %q, want database \"a\"", got)
 	}
 
 	eventually(t, "two connections to close", func() bool { return bal.Status().Clients.Open == 1 })
@@ -335,7 +335,7 @@ func TestTCPHoldsConnectionsAtBackendLimit(t *testing.T) {
 
 // A connection that cannot get a backend is closed after the hold timeout, and idle connections are
 // closed by the drain.
-func TestTCPClosesConnectionsOnHoldTimeoutAndDrain(t *testing.T) {
+func TestTCPProxyClosesConnectionsOnTimeoutOrShutdown(t *testing.T) {
 	t.Parallel()
 	a := startDB(t, "a", 200, 503)
 	bal := startTCP(t, func(cfg *lb.Config) {
@@ -349,7 +349,7 @@ func TestTCPClosesConnectionsOnHoldTimeoutAndDrain(t *testing.T) {
 	})
 
 	if !connect(t, bal.Addr()).waitForEOF() {
-		t.Error("held connection was not closed after the hold timeout")
+		t.Error("a queued connection was not closed after its wait for a backend timed out")
 	}
 
 	bal.stop()
@@ -362,7 +362,7 @@ func TestTCPClosesConnectionsOnHoldTimeoutAndDrain(t *testing.T) {
 }
 
 // A server that half-closes its connection can still receive data from the client.
-func TestTCPSupportsServerHalfClose(t *testing.T) {
+func TestTCPProxyLetsServerHalfClose(t *testing.T) {
 	t.Parallel()
 	received := make(chan string, 1)
 	a := startDB(t, "a", 200, 503)
@@ -377,7 +377,7 @@ func TestTCPSupportsServerHalfClose(t *testing.T) {
 
 	s := connect(t, bal.Addr())
 	if got := s.query(); got != "go" {
-		t.Fatalf("greeting = %q, want go", got)
+		t.Fatalf("the server's first message = %q, want \"go\"", got)
 	}
 	if !s.waitForEOF() {
 		t.Fatal("the server's half-close did not reach the client")
@@ -393,7 +393,7 @@ func TestTCPSupportsServerHalfClose(t *testing.T) {
 }
 
 // A client that sends its request and then half-closes is held for a primary like any other.
-func TestTCPSupportsClientHalfClose(t *testing.T) {
+func TestTCPProxyLetsClientHalfClose(t *testing.T) {
 	t.Parallel()
 	a := startDB(t, "a", 503, 200)
 	bal := startTCP(t, nil, a)
@@ -411,7 +411,7 @@ func TestTCPSupportsClientHalfClose(t *testing.T) {
 
 // A replica that immediately closes every connection always looks the least busy, but must not
 // attract all new connections.
-func TestTCPFailingReplicaDoesNotAttractTraffic(t *testing.T) {
+func TestTCPProxyDoesNotPreferReplicaThatFailsFast(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 503, 200), startDB(t, "b", 503, 200)
 	b.addr = tcpBackend(t, func(c net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(c, "too many clients\n") })
@@ -429,7 +429,7 @@ func TestTCPFailingReplicaDoesNotAttractTraffic(t *testing.T) {
 
 // A PostgreSQL startup message is retried if it gets no response. Any other data is sent only once,
 // because it may have had an effect.
-func TestTCPRetriesOnlyStartupMessage(t *testing.T) {
+func TestTCPProxyResendsOnlyPostgresStartupMessage(t *testing.T) {
 	t.Parallel()
 	const startup = "\x00\x00\x00\x08\x00\x03\x00\x00"
 	var received atomic.Int64
@@ -445,20 +445,20 @@ func TestTCPRetriesOnlyStartupMessage(t *testing.T) {
 	s := connect(t, bal.Addr())
 	write(t, s, startup)
 	if got, err := s.r.Peek(8); string(got) != startup {
-		t.Errorf("read %q, %v; want the startup message echoed on the third attempt", got, err)
+		t.Errorf("the client received %q, %v; want an echo of its PostgreSQL startup message", got, err)
 	}
 
 	received.Store(0)
 	s = connect(t, bal.Addr())
 	write(t, s, "DELETE 1")
 	if _, err := s.r.ReadByte(); err == nil {
-		t.Error("read succeeded after the backend dropped the command, want an error")
+		t.Error("the client received a reply although the backend dropped its command, want a read error")
 	}
 	wantEqual(t, "times the command was sent", received.Load(), 1)
 }
 
 // A PostgreSQL client that is connecting to a hung primary is moved to the next primary.
-func TestTCPFailsOverFromHungPrimary(t *testing.T) {
+func TestTCPProxyFailsOverFromHungPrimary(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
 	received := make(chan struct{})

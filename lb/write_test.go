@@ -21,7 +21,7 @@ func startNodes(t testing.TB) []*fakeNode {
 	return []*fakeNode{startNode(t, "n1"), startNode(t, "n2"), startNode(t, "n3")}
 }
 
-func TestWritesGoToTheLeaderReadsToAll(t *testing.T) {
+func TestWritesGoToLeaderAndReadsGoToAllNodes(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	nodes[1].becomeLeader(2)
@@ -77,11 +77,11 @@ func TestDeposedLeaderReceivesNoWrites(t *testing.T) {
 
 	wantError(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), 503, "no_leader")
 	if n := nodes[0].writes.Load(); n != 0 {
-		t.Errorf("the leader of term 4 got %d writes, want 0", n)
+		t.Errorf("the deposed leader received %d writes, want 0", n)
 	}
 }
 
-func TestHeldWriteIsSentToNewLeader(t *testing.T) {
+func TestQueuedWriteIsSentToNewLeader(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	bal := startBalancer(t, config(nodes...))
@@ -91,16 +91,16 @@ func TestHeldWriteIsSentToNewLeader(t *testing.T) {
 	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
 	nodes[1].becomeLeader(2)
 	if resp := await(t, pending); resp.status != 200 || resp.body != "n2" {
-		t.Fatalf("held write: got %d %q, want 200 from n2", resp.status, resp.body)
+		t.Fatalf("write that waited for a leader: got %d %q, want 200 from n2", resp.status, resp.body)
 	}
 
 	stats := bal.Status().Held
-	wantEqual(t, "Held.Total", stats.Total, 1)
-	wantEqual(t, "Held.Now", stats.Now, 0)
-	wantEqual(t, "Held.Bytes", stats.Bytes, 0)
+	wantEqual(t, "total requests queued", stats.Total, 1)
+	wantEqual(t, "requests still queued", stats.Now, 0)
+	wantEqual(t, "bytes still queued", stats.Bytes, 0)
 }
 
-func TestHeldWriteIsDroppedOnDisconnect(t *testing.T) {
+func TestQueuedWriteIsDroppedWhenClientDisconnects(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	bal := startBalancer(t, config(nodes...))
@@ -129,14 +129,14 @@ func TestHeldWriteIsDroppedOnDisconnect(t *testing.T) {
 	eventually(t, "the write to be dropped", func() bool { return bal.Status().Held.Dropped == 3 })
 
 	if resp := do(t, client(t), "PUT", bal.url("/kv/b"), "x"); resp.body != "n1" {
-		t.Fatalf("next write: got %q, want n1", resp.body)
+		t.Fatalf("write after the election went to %q, want n1", resp.body)
 	}
 	if n := nodes[0].writes.Load(); n != 1 {
 		t.Errorf("the leader received %d writes, want 1 (abandoned writes must be dropped)", n)
 	}
 }
 
-func TestHoldTimeoutReturns503(t *testing.T) {
+func TestWriteReturns503IfNoLeaderAppearsInTime(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	cfg.HoldTimeout = 150 * time.Millisecond
@@ -150,7 +150,7 @@ func TestHoldTimeoutReturns503(t *testing.T) {
 }
 
 // Time spent receiving the body does not count towards the hold timeout.
-func TestHoldTimeoutStartsAfterBodyIsRead(t *testing.T) {
+func TestTimeoutForFindingLeaderExcludesUploadTime(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	cfg.HoldTimeout = 150 * time.Millisecond
@@ -166,11 +166,11 @@ func TestHoldTimeoutStartsAfterBodyIsRead(t *testing.T) {
 	write(t, c, "x")
 
 	r := readResponse(t, bufio.NewReader(c), "PUT")
-	wantAtLeast(t, "time held", time.Since(completed), cfg.HoldTimeout)
+	wantAtLeast(t, "time the write waited for a leader", time.Since(completed), cfg.HoldTimeout)
 	wantCode(t, r, "no_leader")
 }
 
-func TestHoldQueueIsBounded(t *testing.T) {
+func TestWriteIsRejectedWhenTooManyAreWaitingForLeader(t *testing.T) {
 	t.Parallel()
 	for name, limit := range map[string]struct{ requests, bytes int }{
 		"requests": {1, 1 << 20},
@@ -193,7 +193,7 @@ func TestHoldQueueIsBounded(t *testing.T) {
 
 			nodes[2].becomeLeader(2)
 			if resp := await(t, first); resp.status != 200 {
-				t.Errorf("first write: got %+v, want 200", resp)
+				t.Errorf("write that was queued before the queue filled up: got %+v, want 200", resp)
 			}
 		})
 	}
@@ -214,14 +214,14 @@ func TestRejectedWriteIsRetriedOnNextLeader(t *testing.T) {
 	nodes[2].becomeLeader(3)
 
 	if resp := await(t, pending); resp.status != 200 || resp.body != "n3" {
-		t.Fatalf("held write: got %+v, want 200 from n3", resp)
+		t.Fatalf("write that the old leader rejected: got %+v, want 200 from n3", resp)
 	}
 	if n := nodes[0].hits.Load(); n > 100 {
-		t.Errorf("attempts on the former leader = %d, want at most 100", n)
+		t.Errorf("the write was sent to the former leader %d times, want at most 100", n)
 	}
 }
 
-func TestRejectedWriteIsNotRetriedAfterDisconnect(t *testing.T) {
+func TestRejectedWriteIsNotRetriedAfterClientDisconnects(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	nodes[0].becomeLeader(2)
@@ -244,7 +244,7 @@ func TestRejectedWriteIsNotRetriedAfterDisconnect(t *testing.T) {
 
 	eventually(t, "the write to be dropped", func() bool { return bal.Status().Requests.InFlight == 0 })
 	if n := nodes[1].writes.Load(); n != 0 {
-		t.Errorf("the next leader received %d writes, want 0", n)
+		t.Errorf("the new leader received %d writes from a disconnected client, want 0", n)
 	}
 }
 
@@ -301,7 +301,7 @@ func TestWriteIsNotRetriedAfterInvalidResponse(t *testing.T) {
 	}
 }
 
-func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
+func TestWriteSucceedsAfterBackendClosesIdleConnection(t *testing.T) {
 	t.Parallel()
 	closed := make(chan struct{}, 100)
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -326,7 +326,7 @@ func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
 	}
 }
 
-func TestRefusedConnectionIsHeldNotFailed(t *testing.T) {
+func TestWriteWaitsForNewLeaderIfConnectionIsRefused(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	nodes[0].becomeLeader(2)
@@ -356,7 +356,7 @@ func TestNonRetryableErrorsAreRelayed(t *testing.T) {
 	resp := do(t, client(t), "PUT", bal.url("/a"), "x")
 	wantStatus(t, resp, 503)
 	wantBody(t, resp, "later")
-	wantEqual(t, "attempts", n.hits.Load(), 1)
+	wantEqual(t, "times the request was sent", n.hits.Load(), 1)
 
 	n.setHandler(func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Dengine-Outcome", "unknown")

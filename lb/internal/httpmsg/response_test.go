@@ -14,7 +14,7 @@ import (
 
 // Each case maps a backend's response headers to what the client should receive. On its own,
 // fasthttp would accept all the rejected responses and keep only the last Content-Encoding.
-func TestResponseHeadersAreForwardedOrRejected(t *testing.T) {
+func TestOnlyValidResponseHeadersAreForwarded(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	const rejected = ""
@@ -74,10 +74,10 @@ func FuzzResponseHead(f *testing.F) {
 			t.Errorf("%q: Status = %d, want 200 to 599", b, r.Status)
 		}
 		if r.Length < http1.Unframed {
-			t.Errorf("%q: Length = %d, want a byte count, Chunked or Unframed", b, r.Length)
+			t.Errorf("response %q: Length = %d, want a byte count or one of the constants Chunked and Unframed", b, r.Length)
 		}
 		if r.Length == http1.Unframed && r.KeepAlive {
-			t.Errorf("%q: KeepAlive = true for an unframed body, want false", b)
+			t.Errorf("response %q: KeepAlive = true, want false because closing the connection ends the body", b)
 		}
 	})
 }

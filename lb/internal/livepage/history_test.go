@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestStateChangesProduceEvents(t *testing.T) {
+func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 	t.Parallel()
 	nodes := func(states ...string) (out []node) {
 		for i, s := range states {
@@ -67,7 +67,7 @@ func TestStateChangesProduceEvents(t *testing.T) {
 	}
 }
 
-func TestSamplesRecordCounterDeltas(t *testing.T) {
+func TestHistoryRecordsCounterIncreasesPerInterval(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
 	h := history{prev: counters{at: start, held: 1}}
@@ -88,7 +88,7 @@ func TestSamplesRecordCounterDeltas(t *testing.T) {
 }
 
 // A viewer that stops reading must be disconnected without holding up the others.
-func TestSlowViewerIsDropped(t *testing.T) {
+func TestStatusPageDisconnectsSlowViewer(t *testing.T) {
 	t.Parallel()
 	p := &Page{viewers: make(map[*viewer]struct{})}
 	slow := &viewer{page: p, frames: make(chan []byte, maxQueuedFrames)}
@@ -104,12 +104,12 @@ func TestSlowViewerIsDropped(t *testing.T) {
 		}
 		p.mu.Unlock()
 		if _, ok := <-fast.frames; !ok {
-			t.Fatalf("the fast viewer was dropped after %d messages", i)
+			t.Fatalf("the viewer that kept reading was disconnected after %d messages", i)
 		}
 	}
 
 	if _, ok := p.viewers[slow]; ok {
-		t.Error("the slow viewer was not dropped")
+		t.Error("the viewer that stopped reading was not disconnected")
 	}
 	if len(p.viewers) != 1 {
 		t.Errorf("%d viewers remain, want 1", len(p.viewers))

@@ -82,7 +82,7 @@ func (p *Pool) awaitWaiters(t *testing.T, n int) {
 
 // When a backend is removed, requests queued for its connections must be woken so that they can try
 // another backend.
-func TestPoolCloseWakesWaiters(t *testing.T) {
+func TestClosingPoolWakesQueuedRequests(t *testing.T) {
 	t.Parallel()
 	p := newTestPool(idleBackend(t), testLimits(1))
 	deadline := time.Now().Add(time.Hour)
@@ -110,7 +110,7 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 
 // After the limit is lowered, closed connections must not be replaced until the pool is below the
 // new limit.
-func TestPoolShrinksToLowerLimit(t *testing.T) {
+func TestPoolShrinksWhenItsLimitIsLowered(t *testing.T) {
 	t.Parallel()
 	limits := testLimits(3)
 	p := newTestPool(idleBackend(t), limits)
@@ -128,12 +128,12 @@ func TestPoolShrinksToLowerLimit(t *testing.T) {
 		p.awaitWaiters(t, 1)
 		p.Drop(conn)
 		if i < 2 && p.Size() != 2-i {
-			t.Errorf("Size after dropping %d connections = %d, want %d", i+1, p.Size(), 2-i)
+			t.Errorf("pool size after dropping %d connections = %d, want %d", i+1, p.Size(), 2-i)
 		}
 	}
 
 	if err := <-waiting; err != nil {
-		t.Errorf("queued Get: %v", err)
+		t.Errorf("Get failed after waiting for a connection: %v", err)
 	}
 	if n := p.Size(); n != 0 {
 		t.Errorf("%d connections are open, want 0", n)
@@ -142,7 +142,7 @@ func TestPoolShrinksToLowerLimit(t *testing.T) {
 
 // If the leader changes while a write is being sent, either BindToLeader must return false or
 // AbortWrites must close the connection.
-func TestWriteNeverStaysBoundToOldLeader(t *testing.T) {
+func TestLeaderChangeAlwaysAbortsConcurrentWrite(t *testing.T) {
 	t.Parallel()
 	for round := range 300 {
 		// Each round needs its own listener, because some kernels queue only 128 connections.
@@ -164,7 +164,7 @@ func TestWriteNeverStaysBoundToOldLeader(t *testing.T) {
 		aborted := conn.aborted
 		p.mu.Unlock()
 		if bound && !aborted {
-			t.Fatal("BindToLeader succeeded, but AbortWrites did not close the connection to the old leader")
+			t.Fatal("a write's connection to the old leader is still open after AbortWrites")
 		}
 
 		p.Put(conn)
@@ -173,7 +173,7 @@ func TestWriteNeverStaysBoundToOldLeader(t *testing.T) {
 			want = 0
 		}
 		if n := p.Size(); n != want {
-			t.Fatalf("Size after Put = %d, want %d (connection aborted: %v)", n, want, aborted)
+			t.Fatalf("pool size after returning the connection = %d, want %d (connection aborted: %v)", n, want, aborted)
 		}
 		p.Close()
 	}
@@ -181,7 +181,7 @@ func TestWriteNeverStaysBoundToOldLeader(t *testing.T) {
 
 // AbortWrites must fail the waiters, but not close a previously bound connection that has since
 // been reused for another request.
-func TestAbortWritesKeepsUnboundConnections(t *testing.T) {
+func TestAbortingWritesLeavesOtherConnectionsOpen(t *testing.T) {
 	t.Parallel()
 	p := newTestPool(idleBackend(t), testLimits(1))
 	deadline := time.Now().Add(time.Hour)
@@ -258,7 +258,7 @@ func TestPoolReusesTLSConnections(t *testing.T) {
 
 // A handshake should continue after its request times out, and later requests should wait for it
 // rather than start another.
-func TestHandshakeSurvivesRequestTimeout(t *testing.T) {
+func TestTLSHandshakeContinuesAfterRequestTimesOut(t *testing.T) {
 	t.Parallel()
 	var handshakes atomic.Int64
 	proceed := make(chan struct{})
@@ -305,7 +305,7 @@ func TestHandshakeSurvivesRequestTimeout(t *testing.T) {
 
 // One response is evicted for each request that another client has waiting, until the slow client
 // is down to half of the connections.
-func TestEvictsOnlyForOtherClients(t *testing.T) {
+func TestPoolEvictsSlowClientOnlyWhenOthersAreWaiting(t *testing.T) {
 	t.Parallel()
 	p := newTestPool(idleBackend(t), testLimits(4))
 	deadline := time.Now().Add(time.Hour)
@@ -324,10 +324,10 @@ func TestEvictsOnlyForOtherClients(t *testing.T) {
 		go func() { _, _ = p.Get(context.Background(), c.client, deadline, false) }() // returns when the pool is closed
 		p.awaitWaiters(t, i+1)
 		if got := p.TryEvict(slow); got != c.want {
-			t.Errorf("TryEvict with %d waiters = %v, want %v", i+1, got, c.want)
+			t.Errorf("with %d requests waiting, TryEvict(slow client) = %v, want %v", i+1, got, c.want)
 		}
 		if p.TryEvict(slow) {
-			t.Errorf("second TryEvict with %d waiters = true, want at most one eviction per waiter", i+1)
+			t.Errorf("with %d requests waiting, a second TryEvict succeeded, want at most one eviction per request", i+1)
 		}
 	}
 	p.Close()

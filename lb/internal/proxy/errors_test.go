@@ -10,7 +10,7 @@ import (
 )
 
 // A timeout error should say which timeout expired and which setting controls it.
-func TestTimeoutErrorMessage(t *testing.T) {
+func TestErrorSaysWhichTimeoutExpired(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
 	now := time.Now()
@@ -27,7 +27,7 @@ func TestTimeoutErrorMessage(t *testing.T) {
 		x.attempt.err = os.ErrDeadlineExceeded
 		got := x.attemptProblem(retry.Attempt{Kind: retry.TimedOut}).Message
 		if !strings.Contains(got, "within "+want) {
-			t.Errorf("message = %q, want the text %q", got, want)
+			t.Errorf("timeout error = %q, want it to contain %q", got, want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // A write in doubt must only be sent to a leader that deduplicates, even if the View has changed
 // since the decision to retry.
-func TestPickBackendForWrite(t *testing.T) {
+func TestRetriedWriteGoesOnlyToLeaderThatDeduplicates(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ canUseSeq, inDoubt, deduplicates, wantLeader bool }{
 		{true, false, true, true},
@@ -28,10 +28,10 @@ func TestPickBackendForWrite(t *testing.T) {
 		x.dedup.inDoubt = tt.inDoubt
 
 		if got := x.pickBackend(v) != nil; got != tt.wantLeader {
-			t.Errorf("%+v: got the leader = %v, want %v", tt, got, tt.wantLeader)
+			t.Errorf("case %+v: write is sent to the leader: got %v, want %v", tt, got, tt.wantLeader)
 		}
 		if want := tt.canUseSeq && tt.deduplicates; x.dedup.enabled != want {
-			t.Errorf("%+v: gets a number = %v, want %v", tt, x.dedup.enabled, want)
+			t.Errorf("case %+v: write has a sequence number: got %v, want %v", tt, x.dedup.enabled, want)
 		}
 	}
 }

@@ -2,7 +2,7 @@ package retry
 
 import "testing"
 
-func TestClassify(t *testing.T) {
+func TestRequestsAreClassifiedAsReadsOrWrites(t *testing.T) {
 	t.Parallel()
 	r := ReadPaths{"POST /search"}
 	for request, want := range map[[2]string]Class{
@@ -37,14 +37,14 @@ func TestClassify(t *testing.T) {
 			t.Errorf("Classify(POST %s) for a dengine node = %v, want read", target, got)
 		}
 		if got := r.Classify([]byte("POST"), []byte(target), APINone); got != Write {
-			t.Errorf("Classify(POST %s) for another service = %v, want write", target, got)
+			t.Errorf("Classify(POST %s) for a non-dengine backend = %v, want write", target, got)
 		}
 	}
 }
 
 // A request that could be for an application route must not match the node API, or it might be
 // given a sequence number or sent on a shared connection.
-func TestMatchAPIExcludesAppRoutes(t *testing.T) {
+func TestCustomRoutesAreNotMistakenForBuiltInAPI(t *testing.T) {
 	t.Parallel()
 	for request, want := range map[[2]string]API{
 		{"GET", "/kv/a"}:                      APIKey,

@@ -10,7 +10,7 @@ var verdictNames = map[Verdict]string{
 	Forward: "Forward", RetrySame: "RetrySame", RetryOther: "RetryOther", Hold: "Hold", Replay: "Replay", Fail: "Fail",
 }
 
-func TestDecide(t *testing.T) {
+func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 	t.Parallel()
 	responded := func(status int, outcome protocol.Outcome) Attempt {
 		return Attempt{Kind: Responded, Sent: true, Status: status, Outcome: outcome}
@@ -126,7 +126,7 @@ func TestDecide(t *testing.T) {
 
 // Check exhaustively that a write that may have been executed is only ever resent with its sequence
 // number, and that it stays in doubt until there is a result for that number.
-func TestDecideNeverExecutesWriteTwice(t *testing.T) {
+func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 	t.Parallel()
 	forEachSituation(func(s Situation) {
 		a := s.Attempt
@@ -152,14 +152,14 @@ func TestDecideNeverExecutesWriteTwice(t *testing.T) {
 			if settled && !stillInDoubt {
 				break
 			}
-			t.Fatalf("Decide = %s, which could execute the write twice: %+v", verdictNames[v], s)
+			t.Fatalf("retry decision is %s, which could execute the write twice: %+v", verdictNames[v], s)
 		}
 
 		if (a.Decided || a.Succeeded()) && v != Forward {
-			t.Fatalf("Decide = %s, want Forward because the outcome is known: %+v", verdictNames[v], s)
+			t.Fatalf("retry decision is %s, want Forward because the write's outcome is known: %+v", verdictNames[v], s)
 		}
 		if v == Forward && a.temporarilyRejected() && stillInDoubt {
-			t.Fatalf("forwarded a rejection for a write that is in doubt: %+v", s)
+			t.Fatalf("the client would be told that its write was rejected, but it may have been executed: %+v", s)
 		}
 		if !s.InDoubt() && (stillInDoubt || !settled && a.Uncertain()) {
 			t.Fatalf("InDoubt = false for a write that may have been executed: %+v", s)

@@ -25,7 +25,7 @@ func TestReadFailsOverOnlyFromHungOrUnusableBackend(t *testing.T) {
 	} {
 		c.in.AttemptTimeout = s
 		if got := c.in.Next(); got != c.want {
-			t.Errorf("%s: next step = %d, want %d", name, got, c.want)
+			t.Errorf("%s: action for the pending read = %d, want %d", name, got, c.want)
 		}
 	}
 }

@@ -2,13 +2,13 @@ package routing
 
 import "testing"
 
-func TestResponseClearsHungFlag(t *testing.T) {
+func TestBackendIsNoLongerMarkedHungOnceItResponds(t *testing.T) {
 	t.Parallel()
 	var o outlierDetector
 	wantHung := func(want bool) {
 		t.Helper()
 		if o.hung.Load() != want {
-			t.Errorf("hung = %v, want %v", !want, want)
+			t.Errorf("backend is marked as hung: got %v, want %v", !want, want)
 		}
 	}
 

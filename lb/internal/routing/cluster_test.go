@@ -21,7 +21,7 @@ import (
 //	?a,b   the cluster has no leader, and its members are a and b
 //
 // The members default to a, b and c. A bare "ADDRESS=" is a node that is failing its checks.
-func TestClusterChoice(t *testing.T) {
+func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		configured string
@@ -110,7 +110,7 @@ func TestClusterChoice(t *testing.T) {
 
 				served = served.next(configured, reports, groupByCluster(reports), late)
 				if served.id != want {
-					t.Errorf("served cluster after step %q = %q, want %q", s, served.id, want)
+					t.Errorf("after step %q, the balancer serves cluster %q, want %q", s, served.id, want)
 				}
 			}
 		})
@@ -119,7 +119,7 @@ func TestClusterChoice(t *testing.T) {
 
 // Requests should fail immediately only if an unrelated cluster has replaced the served one.
 // Otherwise they are held.
-func TestOnlyUnrelatedClusterCountsAsReplacement(t *testing.T) {
+func TestRequestsFailFastOnlyIfUnrelatedClusterTakesOver(t *testing.T) {
 	t.Parallel()
 	addrs := []Address{testAddr("a"), testAddr("b"), testAddr("c")}
 	for spec, want := range map[string]bool{
@@ -137,12 +137,12 @@ func TestOnlyUnrelatedClusterCountsAsReplacement(t *testing.T) {
 
 		served := clusterChoice{clusterState: groupByCluster([]nodeReport{parseReport("c=Z<X!c")})[0], final: true}
 		if got := served.replacedReason(addrs, reports, groupByCluster(reports)); (got != "") != want {
-			t.Errorf("reports %q: replacedReason = %q, want non-empty: %t", spec, got, want)
+			t.Errorf("health reports %q: replacedReason() = %q; cluster should count as replaced: %t", spec, got, want)
 		}
 	}
 }
 
-// parseReport parses a report in the notation described at TestClusterChoice.
+// parseReport parses a report in the notation described at TestBalancerChoosesWhichClusterToServe.
 func parseReport(text string) nodeReport {
 	addr, text, _ := strings.Cut(text, "=")
 	if text == "" {

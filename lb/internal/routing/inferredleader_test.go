@@ -35,7 +35,7 @@ func TestLeaderIsInferredFromHighestTerm(t *testing.T) {
 			got = fmt.Sprintf("%s@%d", reports[i].report.Leader.ID, reports[i].report.Term)
 		}
 		if got != want {
-			t.Errorf("reports %q: inferred leader = %q, want %q", spec, got, want)
+			t.Errorf("follower reports %q: inferred leader = %q, want %q", spec, got, want)
 		}
 	}
 }

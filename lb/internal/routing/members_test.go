@@ -29,7 +29,7 @@ func newReport(addr, id, role string, term uint64, members ...string) nodeReport
 	return nodeReport{testAddr(addr), r}
 }
 
-func TestBackendsFollowMembership(t *testing.T) {
+func TestBackendListFollowsClusterMembership(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		reports []nodeReport

@@ -9,7 +9,7 @@ import (
 )
 
 // Every state other than StateUp must come with a reason.
-func TestNodeStateAndReason(t *testing.T) {
+func TestNodeStateIncludesReasonUnlessNodeIsUp(t *testing.T) {
 	t.Parallel()
 	hung := &Backend{}
 	hung.Outlier.MarkHung(0)
@@ -46,20 +46,20 @@ func TestNodeStateAndReason(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			state, reason := v.nodeState(c.in)
 			if state != c.want {
-				t.Errorf("state = %s, want %s", state, c.want)
+				t.Errorf("backend state = %s, want %s", state, c.want)
 			}
 			if !strings.Contains(reason, c.reason) {
-				t.Errorf("reason = %q, want it to contain %q", reason, c.reason)
+				t.Errorf("reason for the backend's state = %q, want it to contain %q", reason, c.reason)
 			}
 			if state == StateUp && reason != "" {
-				t.Errorf("reason = %q, want none for a backend that is up", reason)
+				t.Errorf("the backend is up but has failure reason %q, want none", reason)
 			}
 		})
 	}
 }
 
 // Lasting changes should be logged, but not every check or request.
-func TestOnlyLastingChangesAreLogged(t *testing.T) {
+func TestBriefChangesInBackendStateAreNotLogged(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	condition := func(ago time.Duration, s State, reason string) Condition { return Condition{s, now.Add(-ago), reason} }

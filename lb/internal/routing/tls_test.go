@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestPlaintextReportCannotVouchForHost(t *testing.T) {
+func TestPlaintextHealthReportCannotMakeHostTrusted(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	node := certs.Host{Kind: certs.Node, Name: "n2", Addresses: []string{"127.0.0.1"}}
@@ -56,13 +56,13 @@ func TestPlaintextReportCannotVouchForHost(t *testing.T) {
 
 			_, err := sendProbe(t.Context(), be, true, healthcheck.PathPrimary, time.Minute)
 			if got := err == nil; got != tt.want {
-				t.Errorf("trusted = %v, want %v (error: %v)", got, tt.want, err)
+				t.Errorf("backend's certificate is trusted: got %v, want %v (error: %v)", got, tt.want, err)
 			}
 		})
 	}
 }
 
-func TestNodeWithTLSGetsPlaintextOnlyIfItAcceptsIt(t *testing.T) {
+func TestBalancerUsesPlaintextOnlyIfNodeAcceptsIt(t *testing.T) {
 	t.Parallel()
 	for mode, want := range map[certs.Mode]bool{certs.On: false, certs.Both: true} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -81,16 +81,16 @@ func TestNodeWithTLSGetsPlaintextOnlyIfItAcceptsIt(t *testing.T) {
 			report := healthcheck.Report{Primary: true, Ready: true, TLS: true}
 			r.observe(r.backends[0], nil, healthcheck.Observation{Up: true, Report: report})
 			if r.View().Leader() != nil {
-				t.Error("the node receives writes before its port has been checked")
+				t.Error("writes are routed to the node before it is known to accept plaintext")
 			}
 
 			release()
 			r.wg.Wait()
 			if got := r.View().Leader() != nil; got != want {
-				t.Errorf("receives writes = %v, want %v", got, want)
+				t.Errorf("plaintext writes are routed to the node: got %v, want %v", got, want)
 			}
 			if got := len(r.View().Readers) > 0; got != want {
-				t.Errorf("receives reads = %v, want %v", got, want)
+				t.Errorf("plaintext reads are routed to the node: got %v, want %v", got, want)
 			}
 		})
 	}

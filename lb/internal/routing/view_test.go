@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestViewChoosesLeaderAndReaders(t *testing.T) {
+func TestNodeHealthDeterminesWhereReadsAndWritesGo(t *testing.T) {
 	t.Parallel()
 	up := func(http string, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: true, Backend: &Backend{}}
@@ -44,7 +44,7 @@ func TestViewChoosesLeaderAndReaders(t *testing.T) {
 			t.Errorf("%s: LeaderIndex = %d, want %d", name, v.LeaderIndex, c.leader)
 		}
 		if diff := cmp.Diff(c.readers, v.Readers); diff != "" {
-			t.Errorf("%s: Readers mismatch (-want +got):\n%s", name, diff)
+			t.Errorf("%s: wrong backends chosen for reads (-want +got):\n%s", name, diff)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestDeposedLeaderIsIgnored(t *testing.T) {
 
 	old := newView([]Node{node("a", 4, true, true), node("b", 5, true, true)}, nil)
 	if old.LeaderIndex != 1 || old.Term != 5 {
-		t.Fatalf("with two primaries, got leader %d in term %d, want leader 1 in term 5", old.LeaderIndex, old.Term)
+		t.Fatalf("when two nodes claim to be leader, node %d in term %d was chosen, want node 1 in term 5", old.LeaderIndex, old.Term)
 	}
 
 	for name, c := range map[string]struct {
@@ -79,7 +79,7 @@ func TestDeposedLeaderIsIgnored(t *testing.T) {
 
 // A leader should receive writes as soon as it is elected, without waiting for it to become the
 // primary, provided that its term is the highest so far.
-func TestPendingLeaderReceivesWrites(t *testing.T) {
+func TestLeaderReceivesWritesAsSoonAsItIsElected(t *testing.T) {
 	t.Parallel()
 	a, b := &Backend{Address: Address{ID: "a"}}, &Backend{Address: Address{ID: "b"}}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
@@ -111,16 +111,16 @@ func TestPendingLeaderReceivesWrites(t *testing.T) {
 			t.Errorf("%s: leader = %q, want %q", name, got.Name(), c.want.Name())
 		}
 		if c.v.LeaderPending != c.pending {
-			t.Errorf("%s: LeaderPending = %v, want %v", name, c.v.LeaderPending, c.pending)
+			t.Errorf("%s: leader is elected but not yet ready: got %v, want %v", name, c.v.LeaderPending, c.pending)
 		}
 	}
 
 	if sameRouting(elected, claimed) {
-		t.Error("sameRouting = true after the pending leader became the primary, so held writes would not be woken")
+		t.Error("sameRouting reports no change after the new leader became ready, so queued writes would not wake")
 	}
 }
 
-func TestFormerPrimary(t *testing.T) {
+func TestBalancerDetectsThatBackendIsNoLongerPrimary(t *testing.T) {
 	t.Parallel()
 	be := &Backend{Pool: &pool.Pool{Addr: "a"}}
 	self := func(claim, term uint64, primary bool) Node {
@@ -147,7 +147,7 @@ func TestFormerPrimary(t *testing.T) {
 		"removed, and another primary":  {[]Node{other(1, 0, true)}, true},
 	} {
 		if got := newView(c.nodes, nil).FormerPrimary(be); got != c.want {
-			t.Errorf("%s: FormerPrimary = %v, want %v", name, got, c.want)
+			t.Errorf("%s: backend counts as a former primary: got %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -169,14 +169,14 @@ func TestAPIReadsUseRoundRobin(t *testing.T) {
 
 	for turn := range uint64(6) {
 		if be := v.PickReader(retry.APIKey, turn, nil); be != nodes[turn%3].Backend {
-			t.Errorf("turn %d: PickReader = %q, want n%d", turn, be.Name(), turn%3)
+			t.Errorf("read %d went to %q, want n%d", turn, be.Name(), turn%3)
 		}
 	}
 
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
 	for turn := range uint64(3) {
 		if be := v.PickReader(retry.APIKey, turn, tried); be != nodes[2].Backend {
-			t.Errorf("turn %d: PickReader = %q, want n2, the only untried backend", turn, be.Name())
+			t.Errorf("read %d went to %q, want n2, the only untried backend", turn, be.Name())
 		}
 	}
 
@@ -194,7 +194,7 @@ func TestHungBackendIsLastResort(t *testing.T) {
 
 	for turn := range uint64(6) {
 		if v.PickReader(retry.APIKey, turn, nil) == hung {
-			t.Errorf("turn %d: PickReader chose the hung backend although others were available", turn)
+			t.Errorf("read %d went to the hung backend although others were available", turn)
 		}
 	}
 
@@ -203,7 +203,7 @@ func TestHungBackendIsLastResort(t *testing.T) {
 	}
 }
 
-func TestShouldMoveRead(t *testing.T) {
+func TestNodeHealthDeterminesWhetherPendingReadFailsOver(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		current Node // the backend on which the read is pending
@@ -219,14 +219,14 @@ func TestShouldMoveRead(t *testing.T) {
 		c.current.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
 		if got := newView([]Node{c.current, other}, nil).ShouldMoveRead(be); got != c.want {
-			t.Errorf("%s: ShouldMoveRead = %v, want %v", name, got, c.want)
+			t.Errorf("%s: pending read fails over: got %v, want %v", name, got, c.want)
 		}
 	}
 }
 
 // Reads outside the node API go to the backend with the fewest requests in flight, with ties broken
 // round robin.
-func TestAppReadsPreferLeastBusyBackend(t *testing.T) {
+func TestReadsOfCustomRoutesPreferLeastBusyBackend(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
 	for _, busy := range []int64{2, 1, 5, 1} {
@@ -249,7 +249,7 @@ func TestAppReadsPreferLeastBusyBackend(t *testing.T) {
 }
 
 // The leaderless period lasts until the new leader accepts writes, not just until it is elected.
-func TestLeaderGapLastsUntilWritesAreAccepted(t *testing.T) {
+func TestLeaderlessPeriodEndsWhenNewLeaderAcceptsWrites(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
 	v := &View{LeaderIndex: -1}
@@ -274,10 +274,10 @@ func TestLeaderGapLastsUntilWritesAreAccepted(t *testing.T) {
 		v = next
 
 		if got, want := v.LeaderSince.Sub(start), time.Duration(c.leaderSince)*time.Second; got != want {
-			t.Errorf("step %d: LeaderSince = start + %v, want start + %v", i+1, got, want)
+			t.Errorf("step %d: the leader took over %v after the start, want %v", i+1, got, want)
 		}
 		if want := time.Duration(c.gap) * time.Second; v.LeaderGap != want {
-			t.Errorf("step %d: LeaderGap = %v, want %v", i+1, v.LeaderGap, want)
+			t.Errorf("step %d: time without a leader = %v, want %v", i+1, v.LeaderGap, want)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func newTestManager(slots uint64) *Manager {
 
 // Numbers must increase within each slot, no slot may be held by two writes at the same time, and
 // every waiter must eventually be served.
-func TestConcurrentAcquireRelease(t *testing.T) {
+func TestConcurrentWritesNeverShareSequenceNumber(t *testing.T) {
 	t.Parallel()
 	const slots = 3
 	m := newTestManager(slots)
@@ -36,10 +36,10 @@ func TestConcurrentAcquireRelease(t *testing.T) {
 
 				slot := seq.Number % slots
 				if held[slot].Swap(true) {
-					t.Errorf("acquired number %d while its slot was still in use", seq.Number)
+					t.Errorf("sequence number %d was granted while another write was using its session slot", seq.Number)
 				}
 				if prev := newest[slot].Swap(seq.Number); prev >= seq.Number {
-					t.Errorf("acquired number %d, want more than the slot's previous number, %d", seq.Number, prev)
+					t.Errorf("got sequence number %d, want more than %d, the previous one in the same session slot", seq.Number, prev)
 				}
 				held[slot].Store(false)
 				seq.Release()
@@ -49,11 +49,11 @@ func TestConcurrentAcquireRelease(t *testing.T) {
 	wg.Wait()
 
 	if _, _, inUse := m.Status(); inUse != 0 {
-		t.Errorf("%d slots are in use, want none", inUse)
+		t.Errorf("%d sequence numbers are still in use after all were released, want 0", inUse)
 	}
 }
 
-func TestInvalidateWakesWaiters(t *testing.T) {
+func TestInvalidatingSessionWakesQueuedWrites(t *testing.T) {
 	t.Parallel()
 	m := newTestManager(1)
 	m.Acquire()
@@ -61,7 +61,7 @@ func TestInvalidateWakesWaiters(t *testing.T) {
 
 	m.current.Load().invalidate()
 	if seq := <-waiter.Granted; seq.IsSet() {
-		t.Errorf("waiter was granted number %d by an invalidated session", seq.Number)
+		t.Errorf("a waiting write received sequence number %d from an invalidated session, want none", seq.Number)
 	}
 
 	waiter.Cancel() // must be safe even after the session is invalidated

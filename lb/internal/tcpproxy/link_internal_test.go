@@ -30,7 +30,7 @@ func TestBackendCrashDoesNotLoseClientData(t *testing.T) {
 	go func() { done <- (&link{backend: backend, client: clientSide, server: serverSide}).awaitBackend() }()
 	select {
 	case err := <-done:
-		t.Fatalf("awaitBackend returned %v immediately, want it to hold back the client's data", err)
+		t.Fatalf("awaitBackend returned %v immediately, want it to wait because the backend may be crashing", err)
 	case <-time.After(20 * time.Millisecond):
 	}
 
