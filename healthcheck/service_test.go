@@ -22,7 +22,7 @@ func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthchec
 	return prober.Check(t.Context(), "", 0)
 }
 
-func TestCustomPrimaryPathRequiresReplicaPathForReads(t *testing.T) {
+func TestStandbyNeedsReplicaEndpointIfPrimaryPathIsCustom(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name             string
@@ -41,16 +41,16 @@ func TestCustomPrimaryPathRequiresReplicaPathForReads(t *testing.T) {
 
 			report, err := checkOnce(t, b.addr, healthcheck.Checks{PrimaryPath: "/health", ReplicaPath: "/replica"})
 			if !errors.Is(err, tt.wantErr) {
-				t.Errorf("error = %v, want %v", err, tt.wantErr)
+				t.Errorf("health check error = %v, want %v", err, tt.wantErr)
 			}
 			if want := tt.wantErr == nil; report.Replica != want {
-				t.Errorf("Replica = %v, want %v", report.Replica, want)
+				t.Errorf("backend reported as a replica = %v, want %v", report.Replica, want)
 			}
 		})
 	}
 }
 
-func TestReadOnlyPathDoesNotDelayPromotion(t *testing.T) {
+func TestReadOnlyEndpointDoesNotMakePrimaryLookLikeReplica(t *testing.T) {
 	t.Parallel()
 	b := startBackend(t)
 	checks := healthcheck.Checks{IsDatabase: true, PrimaryPath: "/primary", ReplicaPath: "/read-only"}
@@ -62,12 +62,12 @@ func TestReadOnlyPathDoesNotDelayPromotion(t *testing.T) {
 			t.Fatal(err)
 		}
 		if report.Replica != promoting {
-			t.Errorf("with %d from /replica, Replica = %v, want %v", status, report.Replica, promoting)
+			t.Errorf("when /replica returns %d: backend reported as a replica = %v, want %v", status, report.Replica, promoting)
 		}
 	}
 }
 
-func TestServiceCheckToleratesTruncatedBody(t *testing.T) {
+func TestThirdPartyBackendPassesCheckDespiteTruncatedBody(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "100")
@@ -80,22 +80,22 @@ func TestServiceCheckToleratesTruncatedBody(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !report.Primary {
-		t.Error("Primary = false, want true")
+		t.Error("backend was not reported as the primary after returning 200 with a truncated body")
 	}
 }
 
-func TestTLSFailureDoesNotSuggestPrimaryPath(t *testing.T) {
+func TestTLSErrorDoesNotBlamePrimaryPathSetting(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 
 	_, err := checkOnce(t, healthcheck.HTTPS+server.Listener.Addr().String(), healthcheck.DefaultChecks())
 	if err == nil || strings.Contains(err.Error(), "primary-path") {
-		t.Errorf("error = %v, want a TLS failure that does not mention primary-path", err)
+		t.Errorf("HTTPS check of a plaintext backend returned %v, want a TLS error that does not mention primary-path", err)
 	}
 }
 
-func TestLongPollsWaitForValidReport(t *testing.T) {
+func TestLongPollingDoesNotStartUntilHealthCheckPasses(t *testing.T) {
 	t.Parallel()
 	requests := make(chan struct{}, 1024)
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests <- struct{}{} }))
@@ -117,6 +117,6 @@ func TestLongPollsWaitForValidReport(t *testing.T) {
 	}).Run(ctx)
 
 	if got := len(requests); got != want {
-		t.Errorf("the backend received %d requests, want only the %d checks", got, want)
+		t.Errorf("unhealthy backend received %d requests, want %d health checks and no long polls", got, want)
 	}
 }

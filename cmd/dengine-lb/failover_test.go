@@ -19,7 +19,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 	// client's timeout, so that a read that no node serves is failed by the balancer.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
 	if resp := c.Do("PUT", "http://"+c.Frontend+"/kv/a", "v"); resp.Status != 200 {
-		t.Fatalf("PUT: got %+v, want 200", resp)
+		t.Fatalf("PUT before any fault: response = %+v, want status 200", resp)
 	}
 
 	for _, f := range []struct {
@@ -67,7 +67,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 		slowest := r.close()
 		t.Logf("%s: the slowest of %d reads took %v", f.name, r.completed.Load(), slowest)
 		for _, failure := range r.failures {
-			t.Errorf("%s: a read failed: %s", f.name, failure)
+			t.Errorf("when %s, a read through the balancer failed: %s", f.name, failure)
 		}
 	}
 }

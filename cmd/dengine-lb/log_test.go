@@ -44,7 +44,7 @@ func startWithBlockedOutput(t *testing.T, args ...string) (*exec.Cmd, *os.File) 
 }
 
 // A blocked log must not stall requests, and its backlog must be flushed before the process exits.
-func TestBlockedLogDoesNotStallRequests(t *testing.T) {
+func TestFullLogPipeDoesNotStallRequests(t *testing.T) {
 	t.Parallel()
 	for _, accessLog := range []string{"stdout", "-"} {
 		t.Run(accessLog, func(t *testing.T) { testBlockedLog(t, accessLog) })
@@ -75,15 +75,15 @@ func testBlockedLog(t *testing.T, accessLog string) {
 
 	text := strings.Trim(string(log), "\x00")
 	if got := strings.Count(text, `"/page"`); got != served {
-		t.Errorf("logged %d requests, want %d:\n%s", got, served, text)
+		t.Errorf("access log contains %d requests, want %d:\n%s", got, served, text)
 	}
 	wantOutput(t, text, "draining")
 }
 
-func TestFatalErrorExitsDespiteBlockedLog(t *testing.T) {
+func TestBalancerExitsOnFatalErrorEvenIfLogPipeIsFull(t *testing.T) {
 	t.Parallel()
 	cmd, _ := startWithBlockedOutput(t, "--nonsense")
 	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 1 {
-		t.Errorf("Wait = %v, want exit status 1", err)
+		t.Errorf("balancer with an unknown flag and a full log pipe exited with %v, want exit status 1", err)
 	}
 }

@@ -80,7 +80,7 @@ func (sd *fakeSystemd) receive() string {
 			sd.t.Fatalf("parsing the control messages of %q: %v", message, err)
 		}
 		if len(control) != 1 {
-			sd.t.Fatalf("%q has %d control messages, want 1", message, len(control))
+			sd.t.Fatalf("sd_notify message %q has %d socket control messages, want 1", message, len(control))
 		}
 		files, err := syscall.ParseUnixRights(&control[0])
 		if err != nil {
@@ -127,7 +127,7 @@ func startPrimary(t *testing.T) string {
 }
 
 // Connections made to any of the ports during a systemd restart are served by the new process.
-func TestRestartDoesNotRefuseConnections(t *testing.T) {
+func TestNoConnectionIsRefusedDuringSystemdRestart(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []string{"http", "tcp"} {
 		t.Run(mode, func(t *testing.T) {
@@ -170,7 +170,7 @@ func TestRestartDoesNotRefuseConnections(t *testing.T) {
 
 // If the new process fails to start, connections are refused rather than left hanging, and the next
 // start succeeds.
-func TestFailedRestartClosesSockets(t *testing.T) {
+func TestListenersAreClosedIfSystemdRestartFails(t *testing.T) {
 	t.Parallel()
 	addrs := harness.FreePorts(t, 2)
 	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", startPrimary(t)}
@@ -198,7 +198,7 @@ func TestFailedRestartClosesSockets(t *testing.T) {
 
 // In a Kubernetes pod, the balancer keeps accepting connections after SIGTERM, unless it listens on
 // an address that a Service cannot reach.
-func TestPodAcceptsAfterSIGTERM(t *testing.T) {
+func TestBalancerInKubernetesKeepsServingAfterSIGTERM(t *testing.T) {
 	t.Parallel()
 	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(backend.Close)
@@ -228,7 +228,7 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 			const message = "still accepting connections"
 			if !tc.lingers {
 				if out := p.wantExit(t, 0); strings.Contains(out, message) {
-					t.Errorf("balancer logged %q, want it to stop immediately", message)
+					t.Errorf("balancer logged %q after SIGTERM, want it to stop immediately", message)
 				}
 				return
 			}
@@ -240,7 +240,7 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 			}
 			resp.Body.Close()
 			if resp.StatusCode != http.StatusOK {
-				t.Errorf("status after SIGTERM = %d, want 200", resp.StatusCode)
+				t.Errorf("HTTP status of a request after SIGTERM = %d, want 200", resp.StatusCode)
 			}
 			if !resp.Close {
 				t.Error("response after SIGTERM is missing Connection: close")

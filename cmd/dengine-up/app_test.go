@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFlagsMayFollowOperands(t *testing.T) {
+func TestFlagsMayFollowPositionalArguments(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"up":                                   "up",
@@ -34,9 +34,9 @@ func TestFlagsMayFollowOperands(t *testing.T) {
 		args := strings.Fields(in)
 		got, err := settings.Hoist(args, newApp(args, io.Discard, io.Discard).cli, sharedFlags...)
 		if err != nil {
-			t.Errorf("Hoist(%q): %v", in, err)
+			t.Errorf("reordering the flags in %q failed: %v", in, err)
 		} else if diff := cmp.Diff(strings.Fields(want), got); diff != "" {
-			t.Errorf("Hoist(%q) mismatch (-want +got):\n%s", in, diff)
+			t.Errorf("reordering the flags in %q gave the wrong arguments (-want +got):\n%s", in, diff)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func fetchStatus(t *testing.T, up *harness.Launcher) status {
 	}
 
 	if writable := s.Quorum.OK && s.Leader != ""; writable != (code == 0) {
-		t.Fatalf("status --json: exit code = %d with quorum %t and leader %q, want 0 if and only if it has both\n%s",
+		t.Fatalf("status --json exited with %d (quorum: %t, leader: %q), want 0 exactly when there is a quorum and a leader\n%s",
 			code, s.Quorum.OK, s.Leader, stderr)
 	}
 	return s
@@ -95,13 +95,13 @@ func wantCleanedUp(t *testing.T, up *harness.Launcher, pids []int) {
 	t.Helper()
 	for _, pid := range pids {
 		if harness.Alive(pid) {
-			t.Errorf("process %d is still running", pid)
+			t.Errorf("process %d is still running after the cluster stopped", pid)
 		}
 	}
 
 	filepath.WalkDir(up.Dir, func(path string, d os.DirEntry, err error) error {
 		if err == nil && !d.IsDir() || strings.Contains(path, "dengine-up-") {
-			t.Errorf("%s was not removed", path)
+			t.Errorf("temporary file or directory %s was not removed", path)
 		}
 		return nil
 	})

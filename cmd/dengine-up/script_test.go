@@ -14,7 +14,7 @@ import (
 )
 
 // A script can start a cluster in the background, use it and shut it down.
-func TestDetachRunsClusterInBackground(t *testing.T) {
+func TestDetachFlagRunsClusterInBackground(t *testing.T) {
 	t.Parallel()
 	up := newLauncher(t)
 
@@ -59,7 +59,7 @@ func TestDetachRunsClusterInBackground(t *testing.T) {
 
 // A lock held by the calling script must be released when the script exits, even though the cluster
 // keeps running.
-func TestDetachClosesInheritedDescriptors(t *testing.T) {
+func TestDetachFlagClosesInheritedFileDescriptors(t *testing.T) {
 	t.Parallel()
 	up := newLauncher(t)
 	reader, writer, err := os.Pipe()
@@ -81,11 +81,11 @@ func TestDetachClosesInheritedDescriptors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(reader); err != nil {
-		t.Errorf("reading the inherited pipe: got %v, want EOF", err)
+		t.Errorf("background cluster kept an inherited pipe open: read returned %v, want EOF", err)
 	}
 }
 
-func TestRestoreFromStdinMakesCopy(t *testing.T) {
+func TestRestoringBackupFromStdinGivesClusterNewIdentity(t *testing.T) {
 	t.Parallel()
 	const backup = `{"dengine_backup":1,"keys":1,"lineage":[{"cluster":"production","key":"production-key"}]}
 {"key":"colour","value":"blue"}`
@@ -103,11 +103,11 @@ func TestRestoreFromStdinMakesCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(string(identity), "production") {
-		t.Errorf("node.json = %s, want no trace of the original cluster", identity)
+		t.Errorf("node.json after restoring a backup = %s, want no trace of the original cluster", identity)
 	}
 }
 
-func TestDetachReportsStartupErrorOnce(t *testing.T) {
+func TestStartupErrorIsPrintedOnceWithDetachFlag(t *testing.T) {
 	t.Parallel()
 	up := newLauncher(t)
 
@@ -115,14 +115,14 @@ func TestDetachReportsStartupErrorOnce(t *testing.T) {
 
 	wantEmpty(t, "stdout", out)
 	if got := strings.Count(stderr, "dengine-up: "); got != 1 {
-		t.Errorf("got %d error messages, want 1:\n%s", got, stderr)
+		t.Errorf("dengine-up printed %d error messages for one failed start, want 1:\n%s", got, stderr)
 	}
 	wantCleanedUp(t, up, nil)
 }
 
 // If the cluster is stopped before it becomes ready, --detach must fail so that the calling script
 // does not carry on.
-func TestDetachFailsIfStoppedBeforeReady(t *testing.T) {
+func TestDetachingFailsIfClusterIsStoppedDuringStartup(t *testing.T) {
 	t.Parallel()
 	up := newLauncher(t)
 	exitCode := make(chan int)
@@ -131,19 +131,19 @@ func TestDetachFailsIfStoppedBeforeReady(t *testing.T) {
 		exitCode <- code
 	}()
 
-	harness.Until(t, "down to stop the cluster", func() bool {
+	harness.Until(t, "the down command to stop the cluster", func() bool {
 		out, _, _ := up.Run("down")
 		return out == "cluster stopped\n"
 	})
 
 	if code := <-exitCode; code != 1 {
-		t.Errorf("--detach: exit code = %d, want 1", code)
+		t.Errorf("--detach exited with code %d when the cluster was stopped during startup, want 1", code)
 	}
 	wantCleanedUp(t, up, nil)
 }
 
-// The network fault commands only accept node names. See TestJSONOutputAndExitCodes for a cluster
-// without relays.
+// The network fault commands only accept node names. For a cluster without relays, see
+// TestCommandsReportQuorumLossInJSONAndExitCodes.
 func TestNetworkFaultsCanBeInjectedAndHealed(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")
@@ -163,10 +163,10 @@ func TestNetworkFaultsCanBeInjectedAndHealed(t *testing.T) {
 	out, _ := runCommand(t, up, 0, "slow", "n1", "n2", "--by", "20ms")
 	wantPrefix(t, "slow: stdout", out, "each round trip to n1 and n2 takes 20ms longer\n")
 	out, _, _ = up.Run("status")
-	wantContains(t, "status after slow", out, "each round trip to n2 takes 20 ms longer")
+	wantContains(t, "status output after adding latency", out, "each round trip to n2 takes 20 ms longer")
 
 	runCommand(t, up, 0, "heal")
 	if got := fmt.Sprint(up.Run("status")); strings.Contains(got, "longer") {
-		t.Errorf("status after heal = %q, want no added latency", got)
+		t.Errorf("status output after healing the network = %q, want no added latency", got)
 	}
 }

@@ -88,7 +88,7 @@ func (u user) up(args ...string) string {
 			return offset
 		}
 		if !strings.Contains(string(out), "in use") {
-			u.t.Fatalf("start: got %v, want success or ports in use\n%s", err, out)
+			u.t.Fatalf("starting a cluster returned %v, want success or a port conflict\n%s", err, out)
 		}
 	}
 	u.t.Fatal("no free ports after 5 attempts")
@@ -97,7 +97,7 @@ func (u user) up(args ...string) string {
 
 // Any path to a cluster's data directory selects that cluster. If the user has only one cluster, no
 // selector is needed.
-func TestCommandsReachTheRightCluster(t *testing.T) {
+func TestAnyPathToDataDirectorySelectsItsCluster(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	path := func(name string) string { return filepath.Join(u.dir, name) }
@@ -122,7 +122,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 
 	// Neither a copy of the data directory nor its old path selects the cluster.
 	if out, err := exec.Command("cp", "-a", path(long), path("copy")).CombinedOutput(); err != nil {
-		t.Fatalf("copy the directory: %v\n%s", err, out)
+		t.Fatalf("copying the data directory: %v\n%s", err, out)
 	}
 	if err := os.Rename(path(long), path("moved")); err != nil {
 		t.Fatal(err)
@@ -172,7 +172,7 @@ func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 	other.wantFailure("permission denied", "--data-dir", dir, "down")
 	other.wantFailure("no dengine-up is running with --port-offset", "--port-offset", first, "kill", "lb")
 	if out, _ := root.command("--port-offset", first, "down").CombinedOutput(); strings.Contains(string(out), u.dir) {
-		t.Errorf("another user's clusters were listed for root: %s", out)
+		t.Errorf("dengine-up listed another user's clusters when run as root: %s", out)
 	}
 	root.wantSuccess("--data-dir", dir, "restart", "lb")
 
@@ -211,7 +211,7 @@ func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 
 // When several clusters race to start on the same ports, exactly one wins and the others report the
 // conflict.
-func TestOnlyOneConcurrentStartSucceeds(t *testing.T) {
+func TestOnlyOneClusterStartsWhenSeveralRaceForSamePorts(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 
@@ -233,19 +233,19 @@ func TestOnlyOneConcurrentStartSucceeds(t *testing.T) {
 			case strings.Contains(out, "in use; nothing was started"):
 				taken = true
 			case !strings.Contains(out, "the ports are in use by another process; stop the running cluster"):
-				t.Errorf("simultaneous start: got %q, want a ready cluster or an error about ports in use", out)
+				t.Errorf("one of four concurrent launchers printed %q, want a ready cluster or an error about ports in use", out)
 			}
 		}
 	}
 
 	if ready != 1 {
-		t.Errorf("%d clusters are ready, want 1", ready)
+		t.Errorf("%d clusters started on the same ports, want 1", ready)
 	}
 	u.wantSuccess("down")
 }
 
 // dengine-up must not trust a socket directory that was planted by another user.
-func TestAnotherUsersSocketDirectoryIsRejected(t *testing.T) {
+func TestSocketDirectoryOfAnotherUserIsRejected(t *testing.T) {
 	t.Parallel()
 	u, other := newUser(t), newUser(t)
 	dir := u.socketDir()

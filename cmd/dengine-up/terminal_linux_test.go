@@ -44,7 +44,7 @@ func openTerminal(t *testing.T) (tty *os.File, output *harness.Buffer) {
 }
 
 // On a terminal, "status --watch" uses colour and redraws the screen in place.
-func TestStatusWatchRedrawsTerminal(t *testing.T) {
+func TestStatusCommandRedrawsTerminalInWatchMode(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	up.Run("kill", "n2")
@@ -76,7 +76,7 @@ func TestStatusWatchRedrawsTerminal(t *testing.T) {
 			t.Errorf("%s: screen was cleared %d times, want 1\n%q", tt.env, got, text)
 		}
 		if got := strings.Count(text, home); got < 2 {
-			t.Errorf("%s: cursor was reset %d times, want at least 2\n%q", tt.env, got, text)
+			t.Errorf("%s: cursor moved to the top of the screen %d times, want at least 2\n%q", tt.env, got, text)
 		}
 	}
 

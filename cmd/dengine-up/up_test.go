@@ -21,12 +21,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestSIGKILLLeavesNoOrphans(t *testing.T) {
+func TestKillingLauncherLeavesNoOrphanProcesses(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--nodes", "5")
 	pids := childPIDs(t, up)
 	if _, stderr, code := up.Run("pause", "n2"); code != 0 { // paused processes must be killed too
-		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, stderr)
+		t.Fatalf("pausing n2: exit code = %d (stderr %q), want 0", code, stderr)
 	}
 
 	up.Signal(syscall.SIGKILL)
@@ -45,12 +45,12 @@ func TestSIGKILLLeavesNoOrphans(t *testing.T) {
 	// The next run can reuse the ports, and cleans up the leftover temporary directory.
 	leftovers, _ := filepath.Glob(filepath.Join(up.Dir, "dengine-up-*"))
 	if len(leftovers) != 1 {
-		t.Fatalf("temporary directories: got %v, want one", leftovers)
+		t.Fatalf("temporary directories left after SIGKILL = %v, want one", leftovers)
 	}
 	up.Start()
 	up.WaitReady()
 	if _, err := os.Stat(leftovers[0]); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("%s was not removed", leftovers[0])
+		t.Errorf("temporary file or directory %s was not removed", leftovers[0])
 	}
 }
 
@@ -65,7 +65,7 @@ func TestSignalsStopClusterCleanly(t *testing.T) {
 
 			up.Signal(sig)
 			if code := up.Wait(); code != 0 {
-				t.Errorf("exit code = %d, want 0; stderr: %q", code, up.Stderr)
+				t.Errorf("dengine-up exited with code %d after the signal, want 0; stderr: %q", code, up.Stderr)
 			}
 			wantCleanedUp(t, up, pids)
 			wantEmpty(t, "stderr", up.Stderr.String())
@@ -73,7 +73,7 @@ func TestSignalsStopClusterCleanly(t *testing.T) {
 	}
 }
 
-func TestSecondCtrlCKillsImmediately(t *testing.T) {
+func TestSecondCtrlCKillsNodesImmediately(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--node-cmd", harness.StubbornNodeCommand(t))
 	s := fetchStatus(t, up)
@@ -101,22 +101,22 @@ func TestSecondCtrlCKillsImmediately(t *testing.T) {
 		t.Fatal("dengine-up did not exit within 8s of the second Ctrl-C")
 	}
 	if code := up.Wait(); code != 0 {
-		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
+		t.Errorf("dengine-up exited with code %d after the second Ctrl-C, want 0", code)
 	}
 	wantCleanedUp(t, up, pids)
 }
 
-func TestDownStopsCluster(t *testing.T) {
+func TestDownCommandStopsCluster(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	pids := childPIDs(t, up)
 
 	if out, _ := runCommand(t, up, 0, "down"); out != "cluster stopped\n" {
-		t.Errorf("down: stdout = %q, want %q", out, "cluster stopped\n")
+		t.Errorf("the down command printed %q, want %q", out, "cluster stopped\n")
 	}
 	wantCleanedUp(t, up, pids)
 	if code := up.Wait(); code != 0 {
-		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
+		t.Errorf("dengine-up exited with code %d after the down command, want 0", code)
 	}
 
 	_, stderr := runCommand(t, up, 1, "status")
@@ -126,7 +126,7 @@ func TestDownStopsCluster(t *testing.T) {
 }
 
 // The cluster shuts down when its output pipe is closed, as in "dengine-up | head".
-func TestClosedStdoutStopsCluster(t *testing.T) {
+func TestClusterStopsWhenStdoutIsClosed(t *testing.T) {
 	t.Parallel()
 	up := newLauncher(t)
 	cmd := up.Command()
@@ -158,7 +158,7 @@ func TestFailoverIsReportedOnOneLine(t *testing.T) {
 		t.Errorf("kill leader: stdout = %q, want the node's name and PID", out)
 	}
 	if got := strings.Count(out, "\n"); got != 1 {
-		t.Errorf("kill leader printed %d lines, want 1:\n%s", got, out)
+		t.Errorf("`kill leader` printed %d lines, want 1:\n%s", got, out)
 	}
 
 	// On a busy machine there may be several elections, and one that takes more than a second
@@ -179,7 +179,7 @@ func TestFailoverIsReportedOnOneLine(t *testing.T) {
 	wantPrefix(t, "output of "+restartCmd, string(restarted), leader+" was started")
 }
 
-func TestSuggestedCommandsWork(t *testing.T) {
+func TestExampleCommandsInStartupBannerSucceed(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 
@@ -230,11 +230,11 @@ func TestEventsArePrintedAsJSON(t *testing.T) {
 	// Ignore repeated and no_leader events. On a busy machine there may be several elections, or
 	// one that takes more than a second.
 	if got := strings.Join(slices.Compact(kinds), " "); got != "ready leader stopping stopped" {
-		t.Errorf("events: got %s, want ready leader stopping stopped", got)
+		t.Errorf("sequence of JSON events = [%s], want [ready leader stopping stopped]", got)
 	}
 }
 
-func TestStatusAndLogsShowRunningCluster(t *testing.T) {
+func TestStatusAndLogsCommandsWorkOnRunningCluster(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine can briefly lose its leader
@@ -261,7 +261,7 @@ func TestStatusAndLogsShowRunningCluster(t *testing.T) {
 
 // --json works both before and after the subcommand, and the exit code of status indicates whether
 // the cluster is accepting writes.
-func TestJSONOutputAndExitCodes(t *testing.T) {
+func TestCommandsReportQuorumLossInJSONAndExitCodes(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	probe := func(port int) int {
@@ -313,14 +313,14 @@ func TestJSONOutputAndExitCodes(t *testing.T) {
 	// Restoring the majority unblocks the wait command.
 	runCommand(t, up, 0, "start", "n1")
 	if err := waitCmd.Wait(); err != nil {
-		t.Errorf("wait: got %v, want exit 0", err)
+		t.Errorf("the wait command exited with %v after the quorum was restored, want exit code 0", err)
 	}
 	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := up.Run("status"); return code == 0 })
 }
 
 // Starting a second cluster on the same ports fails with an error that lists the first one. If
 // dengine-up is suspended, subcommands explain how to resume it.
-func TestPortConflictAndSuspendedLauncherAreExplained(t *testing.T) {
+func TestErrorSuggestsFixForBusyPortsOrSuspendedLauncher(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 
@@ -328,7 +328,7 @@ func TestPortConflictAndSuspendedLauncherAreExplained(t *testing.T) {
 	advice := regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, ` +
 		`or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`)
 	if !advice.MatchString(stderr) {
-		t.Errorf("second start: stderr = %q, want a match for %q", stderr, advice)
+		t.Errorf("starting a second cluster on the same ports: stderr = %q, want a match for %q", stderr, advice)
 	}
 
 	up.Signal(syscall.SIGSTOP) // simulate Ctrl-Z
@@ -348,7 +348,7 @@ func TestPortConflictAndSuspendedLauncherAreExplained(t *testing.T) {
 }
 
 // A client can disconnect from the control socket at any point without affecting the cluster.
-func TestClusterSurvivesControlClientDisconnects(t *testing.T) {
+func TestDisconnectingFromControlSocketDoesNotAffectCluster(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(harness.ShortTempDir(t), "socket")
 	up := harness.Up(t, "--socket", socket)
@@ -392,7 +392,7 @@ func TestClusterSurvivesControlClientDisconnects(t *testing.T) {
 	after := childPIDs(t, up)
 	for i, name := range []string{"lb", "n1", "n2", "n3"} {
 		if got, want := before[i] != after[i], name == "n2"; got != want {
-			t.Errorf("%s restarted = %t, want %t", name, got, want)
+			t.Errorf("after `restart n2`: PID of %s changed = %t, want %t", name, got, want)
 		}
 	}
 
@@ -468,14 +468,14 @@ func TestHelpAndVersionArePrinted(t *testing.T) {
 	wantContains(t, "--version: stdout", out, runtime.Version())
 }
 
-func TestFailedStartExitsWithOne(t *testing.T) {
+func TestLauncherExitsWithCode1IfNodeFailsToStart(t *testing.T) {
 	t.Parallel()
 	var up *harness.Launcher
 	for range 5 { // retry in case another test grabs one of the ports
 		up = newLauncher(t)
 		up.Start("--node-arg=--bogus")
 		if code := up.Wait(); code != 1 {
-			t.Errorf("failed start: got exit %d, want exit 1", code)
+			t.Errorf("dengine-up exited with code %d when a node failed to start, want 1", code)
 		}
 		if !strings.Contains(up.Stderr.String(), "in use") {
 			break
@@ -484,7 +484,7 @@ func TestFailedStartExitsWithOne(t *testing.T) {
 
 	want := regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`)
 	if got := up.Stderr.String(); !want.MatchString(got) {
-		t.Errorf("stderr = %q, want a match for %q", got, want)
+		t.Errorf("stderr after a node failed to start = %q, want a match for %q", got, want)
 	}
 	wantCleanedUp(t, up, nil)
 }
@@ -503,6 +503,6 @@ func TestClusterSurvivesHangupUnderNohup(t *testing.T) {
 
 	runCommand(t, up, 0, "restart", "n2")
 	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(up.Stdout.String()) {
-		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", up.Stdout)
+		t.Errorf("dengine-up is stopping after SIGHUP under nohup, want it to keep running:\n%s", up.Stdout)
 	}
 }

@@ -79,7 +79,7 @@ func occupy(t *testing.T, port int) {
 	t.Cleanup(func() { ln.Close() })
 }
 
-func TestEverySelectorMustMatch(t *testing.T) {
+func TestCommandActsOnClusterOnlyIfAllFlagsMatchIt(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	offset := s.up("--nodes 1 --data-dir data --socket link")
@@ -98,7 +98,7 @@ func TestEverySelectorMustMatch(t *testing.T) {
 	s.expect(0, down, "nothing to stop")
 }
 
-func TestClusterWithDeletedDirectoryCanBeSelected(t *testing.T) {
+func TestClusterCanBeStoppedAfterItsDirectoryIsDeleted(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.up("--nodes 1 --data-dir data")
@@ -114,7 +114,7 @@ func TestClusterWithDeletedDirectoryCanBeSelected(t *testing.T) {
 	s.run(0, "dengine-up --data-dir data wait")
 }
 
-func TestPortConflictSuggestsCompleteCommand(t *testing.T) {
+func TestPortConflictErrorSuggestsCommandWithOtherPorts(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	offset := harness.LauncherOffset(t)
@@ -128,7 +128,7 @@ func TestPortConflictSuggestsCompleteCommand(t *testing.T) {
 	s.run(0, export+"; dengine-node kv put colour blue")
 }
 
-func TestDataDirectoryKeepsItsOffset(t *testing.T) {
+func TestRestartedClusterRemembersItsPorts(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	offset := s.up("--nodes 1 --data-dir data")
@@ -145,7 +145,7 @@ func TestDataDirectoryKeepsItsOffset(t *testing.T) {
 	s.expect(0, export+"; dengine-node kv get colour", "blue")
 }
 
-func TestStartAcceptsSeveralNames(t *testing.T) {
+func TestStartCommandAcceptsSeveralProcessNames(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.up("")
@@ -158,7 +158,7 @@ func TestStartAcceptsSeveralNames(t *testing.T) {
 	s.expect(1, "dengine-up stop", "use the down command")
 }
 
-func TestLogsWorkAfterClusterStops(t *testing.T) {
+func TestLogsCommandWorksAfterClusterStops(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.up("--data-dir data")
@@ -169,11 +169,11 @@ func TestLogsWorkAfterClusterStops(t *testing.T) {
 
 	noise := regexp.MustCompile(`warn  (backend is out of rotation.*refused|appendEntries rejected|failed to get previous log).*`)
 	if got := noise.FindString(s.run(0, logs)); got != "" {
-		t.Errorf("a healthy start logged %q, want no such warning", got)
+		t.Errorf("a healthy cluster logged %q, want no such warning", got)
 	}
 }
 
-func TestBalancerReceivesTokens(t *testing.T) {
+func TestLauncherPassesAccessTokensToBalancer(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ flags, env string }{
 		"one argument":  {flags: "--node-arg=--tokens=tokens"},
@@ -195,7 +195,7 @@ func TestBalancerReceivesTokens(t *testing.T) {
 
 // Each pytest-xdist worker is a separate process with its own session fixtures, so concurrent
 // pytest runs exercise the same races without requiring the plugin.
-func TestDocumentedPytestFixture(t *testing.T) {
+func TestPytestFixtureFromDocsSupportsConcurrentRuns(t *testing.T) {
 	t.Parallel()
 	if err := exec.Command("python3", "-c", "import pytest").Run(); err != nil {
 		harness.Skip(t, "pytest is not installed:", err)

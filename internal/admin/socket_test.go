@@ -24,7 +24,7 @@ func dirWithoutSockets(t *testing.T) string {
 	return dir
 }
 
-func TestListenFallsBackToSocketDirectory(t *testing.T) {
+func TestAdminSocketFallsBackToPerUserDirectory(t *testing.T) {
 	dir := dirWithoutSockets(t)
 	ln, err := Listen(dir, Socket)
 	if err != nil {
@@ -37,7 +37,7 @@ func TestListenFallsBackToSocketDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := info.Mode().Perm(); got != 0o600 {
-		t.Errorf("mode = %o, want 600", got)
+		t.Errorf("admin socket permissions = %o, want 600", got)
 	}
 
 	conn, err := Dial(t.Context(), dir, Socket)
@@ -51,11 +51,11 @@ func TestListenFallsBackToSocketDirectory(t *testing.T) {
 
 	ln.Close()
 	if _, err := os.Stat(ln.Addr().String()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("Stat after Close = %v, want %v", err, os.ErrNotExist)
+		t.Errorf("Stat of the socket file after Close = %v, want %v", err, os.ErrNotExist)
 	}
 }
 
-func TestSharedSocketDirectoryIsNotTrusted(t *testing.T) {
+func TestWorldWritableSocketDirectoryIsRejected(t *testing.T) {
 	dir := dirWithoutSockets(t)
 	ln, err := Listen(dir, Socket)
 	if err != nil {
@@ -67,10 +67,10 @@ func TestSharedSocketDirectoryIsNotTrusted(t *testing.T) {
 	}
 
 	if _, err := Dial(t.Context(), dir, Socket); err == nil {
-		t.Error("Dial succeeded, want an error")
+		t.Error("Dial succeeded with a world-writable socket directory, want an error")
 	}
 	_, err = Listen(dir, Socket)
 	if want := "not writable by other users"; !strings.Contains(fmt.Sprint(err), want) {
-		t.Errorf("Listen = %v, want an error containing %q", err, want)
+		t.Errorf("Listen with a world-writable socket directory = %v, want an error containing %q", err, want)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/internal/loadgen/noretry"
 )
 
-func TestVerifyCountsLostAndDuplicateWrites(t *testing.T) {
+func TestCounterReportsLostAndDuplicateWrites(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		acked            uint64
@@ -36,7 +36,7 @@ func TestVerifyCountsLostAndDuplicateWrites(t *testing.T) {
 
 // After a failed precondition, the final value reveals whether the previous increment was lost or
 // duplicated.
-func TestFailedPreconditionRetiresCounter(t *testing.T) {
+func TestCounterIsNoLongerUsedAfterConditionalWriteFails(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{
 		"1": "0 lost, 0 duplicated",
@@ -49,10 +49,10 @@ func TestFailedPreconditionRetiresCounter(t *testing.T) {
 
 		lost, duplicated := c.Verify(value, uint64(value[0]-'0'))
 		if got := fmt.Sprintf("%d lost, %d duplicated", lost, duplicated); got != want {
-			t.Errorf("Verify(%q) = %s, want %s", value, got, want)
+			t.Errorf("counter with final value %q reported %s, want %s", value, got, want)
 		}
 		if !c.Retired {
-			t.Error("counter was not retired after a failed precondition")
+			t.Error("counter is still in use after a write failed with status 412")
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (s *fakeStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func TestLoadDetectsLostAndDuplicateWrites(t *testing.T) {
+func TestLoadGeneratorDetectsLostAndDuplicateWrites(t *testing.T) {
 	t.Parallel()
 	for fault, want := range map[string]string{
 		"":          "errors false, lost false, twice false, consistent true",
@@ -107,28 +107,28 @@ func TestLoadDetectsLostAndDuplicateWrites(t *testing.T) {
 			got := fmt.Sprintf("errors %t, lost %t, twice %t, consistent %t",
 				stats.Errors > 0, stats.Lost > 0, stats.Duplicated > 0, stats.Consistent())
 			if got != want {
-				t.Errorf("got %q, want %q; stats: %+v", got, want, stats)
+				t.Errorf("load generator reported %q, want %q; stats: %+v", got, want, stats)
 			}
 			if stats.Acked < 99 {
-				t.Errorf("Acked = %d, want at least 99", stats.Acked)
+				t.Errorf("load generator counted %d acknowledged writes, want at least 99", stats.Acked)
 			}
 			if stats.Requests < stats.Acked {
-				t.Errorf("Requests = %d, want at least Acked (%d)", stats.Requests, stats.Acked)
+				t.Errorf("load generator counted %d requests, fewer than its %d acknowledged writes", stats.Requests, stats.Acked)
 			}
 			if stats.Slowest.Latency == 0 {
 				t.Error("latency of the slowest request = 0, want a positive duration")
 			}
 			if stats.P99 < stats.P50 {
-				t.Errorf("P99 = %v, want at least P50 (%v)", stats.P99, stats.P50)
+				t.Errorf("p99 latency = %v, want at least the median (%v)", stats.P99, stats.P50)
 			}
 			if len(s.keys) > 0 {
-				t.Errorf("Stop did not delete these keys: %v", s.keys)
+				t.Errorf("load generator left these keys behind after stopping: %v", s.keys)
 			}
 		})
 	}
 }
 
-func TestBurstBypassesRateLimit(t *testing.T) {
+func TestLoadGeneratorIgnoresRateLimitDuringBurst(t *testing.T) {
 	t.Parallel()
 	srv := httptest.NewServer(&fakeStore{keys: map[string]item{}})
 	defer srv.Close()
@@ -143,12 +143,12 @@ func TestBurstBypassesRateLimit(t *testing.T) {
 }
 
 // With Profile.Path, the load works against any HTTP service and counts responses by status.
-func TestPathLoadCountsStatuses(t *testing.T) {
+func TestLoadGeneratorCountsStatusCodesForCustomPath(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet || r.URL.Path != "/shop" {
-			t.Errorf("request: got %s %s, want GET /shop", r.Method, r.URL)
+			t.Errorf("load generator sent %s %s, want GET /shop", r.Method, r.URL)
 		}
 		if requests.Add(1)%10 == 0 {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -165,14 +165,14 @@ func TestPathLoadCountsStatuses(t *testing.T) {
 
 	n := int(requests.Load())
 	if stats.Requests != n {
-		t.Errorf("Requests = %d, want %d", stats.Requests, n)
+		t.Errorf("load generator counted %d requests, want %d", stats.Requests, n)
 	}
 	if stats.Errors != n/10 {
-		t.Errorf("Errors = %d, want %d", stats.Errors, n/10)
+		t.Errorf("load generator counted %d errors, want %d", stats.Errors, n/10)
 	}
 	wantReasons := map[string]int{"GET: status 503": n / 10, "GET: status 200": n - n/10}
 	if diff := cmp.Diff(wantReasons, stats.Reasons); diff != "" {
-		t.Errorf("Reasons mismatch (-want +got):\n%s", diff)
+		t.Errorf("response counts by status differ (-want +got):\n%s", diff)
 	}
 	if stats.Slowest.Kind != "GET" {
 		t.Errorf("kind of the slowest request = %q, want GET", stats.Slowest.Kind)

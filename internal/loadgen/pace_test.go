@@ -3,7 +3,7 @@ package loadgen
 import "testing"
 
 // Once the load is stopped, a client must not send another request, even if one is overdue.
-func TestStoppedClientsSendNothing(t *testing.T) {
+func TestLoadGeneratorSendsNothingAfterBeingStopped(t *testing.T) {
 	t.Parallel()
 	for range 100 {
 		l := &Load{Profile: Profile{Writers: 1}, stop: make(chan struct{})}
@@ -14,7 +14,7 @@ func TestStoppedClientsSendNothing(t *testing.T) {
 			}
 		})
 		if sent != 1 {
-			t.Fatalf("sent %d requests after being stopped, want 0", sent-1)
+			t.Fatalf("load generator sent %d requests after being stopped, want 0", sent-1)
 		}
 	}
 }

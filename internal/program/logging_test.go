@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestConsoleFormatIsHumanReadable(t *testing.T) {
+func TestConsoleLogIsHumanReadable(t *testing.T) {
 	t.Parallel()
 	var b strings.Builder
 	log, err := program.NewLogger(program.LogConfig{Level: "info", Format: "console"}, &b)

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/internal/program"
 )
 
-func TestReportStatusTracksReadiness(t *testing.T) {
+func TestReadinessIsReportedToSystemd(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	t.Setenv("NOTIFY_SOCKET", socket)
 	notifySocket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})

@@ -39,16 +39,16 @@ func TestFailedWriteKeepsTheOldFile(t *testing.T) {
 	})
 
 	if !errors.Is(err, failure) {
-		t.Errorf("error = %v, want %v", err, failure)
+		t.Errorf("Write with a failing callback returned %v, want %v", err, failure)
 	}
 	wantContents(t, path, "old")
 	if entries, _ := os.ReadDir(dir); len(entries) != 1 {
-		t.Errorf("directory contains %v, want only the original file", entries)
+		t.Errorf("after a failed write, the directory contains %v, want only the original file", entries)
 	}
 }
 
 // A leftover partial file must not affect the new file's mode or redirect the write elsewhere.
-func TestWriteIgnoresStalePartialFile(t *testing.T) {
+func TestWriteIgnoresLeftoverTemporaryFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "key")
@@ -63,12 +63,12 @@ func TestWriteIgnoresStalePartialFile(t *testing.T) {
 	info, err := os.Lstat(path)
 	must(t, err)
 	if info.Mode() != 0o600 {
-		t.Errorf("mode = %v, want a regular file with mode 0600", info.Mode())
+		t.Errorf("mode of the new file = %v, want a regular file with mode 0600", info.Mode())
 	}
 }
 
 // A backup can start while the previous one is still running. Their contents must not get mixed up.
-func TestConcurrentWriteIsRejected(t *testing.T) {
+func TestConcurrentWriteToSameFileIsRejected(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
 

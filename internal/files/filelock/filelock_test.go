@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/files/filelock"
 )
 
-func TestCloseReleasesLockInheritedByChild(t *testing.T) {
+func TestCloseReleasesLockEvenIfChildProcessInheritedIt(t *testing.T) {
 	dir := t.TempDir()
 	open := func() *os.File {
 		f, err := os.Open(dir)
@@ -31,13 +31,13 @@ func TestCloseReleasesLockInheritedByChild(t *testing.T) {
 	defer syscall.Close(inherited)
 
 	if err := filelock.Try(second); !errors.Is(err, filelock.ErrLocked) {
-		t.Fatalf("Try while locked = %v, want ErrLocked", err)
+		t.Fatalf("locking an already locked file returned %v, want ErrLocked", err)
 	}
 
 	if err := filelock.Close(first); err != nil {
 		t.Fatal(err)
 	}
 	if err := filelock.Try(second); err != nil {
-		t.Errorf("Try after Close = %v, want nil", err)
+		t.Errorf("locking the file after its holder closed it returned %v, want nil", err)
 	}
 }

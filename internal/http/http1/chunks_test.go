@@ -56,15 +56,15 @@ func TestChunkReaderAcceptsOnlyValidEncoding(t *testing.T) {
 			t.Errorf("decode(%q): %v", in, err)
 		}
 		if body != "ab" {
-			t.Errorf("%q: body = %q, want ab", in, body)
+			t.Errorf("chunked input %q: decoded body = %q, want ab", in, body)
 		}
 		if rest != "next" {
-			t.Errorf("%q: remaining input = %q, want next", in, rest)
+			t.Errorf("chunked input %q: bytes left after the body = %q, want \"next\"", in, rest)
 		}
 
 		for n := range len(in) {
 			if _, _, err := decode(in[:n]); err != io.ErrUnexpectedEOF {
-				t.Errorf("%q: error = %v, want io.ErrUnexpectedEOF", in[:n], err)
+				t.Errorf("decoding the truncated body %q: error = %v, want io.ErrUnexpectedEOF", in[:n], err)
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func TestChunkReaderAcceptsOnlyValidEncoding(t *testing.T) {
 		strings.Repeat("1;"+strings.Repeat("a", 1000)+"\r\nx\r\n", 20),
 	} {
 		if _, _, err := decode(in); !errors.Is(err, http1.ErrBadChunks) {
-			t.Errorf("%.40q: error = %v, want ErrBadChunks", in, err)
+			t.Errorf("decoding the malformed body %.40q: error = %v, want ErrBadChunks", in, err)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func FuzzChunks(f *testing.F) {
 		got, _, err := decode(in)
 		want, stdErr := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
 		if err == nil && stdErr == nil && got != string(want) {
-			t.Errorf("%q: body = %q, want %q", in, got, want)
+			t.Errorf("chunked input %q: decoded body = %q, want %q", in, got, want)
 		}
 
 		var encoded strings.Builder

@@ -35,7 +35,7 @@ func parseHead(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 
 // Each case expects either a summary of the parsed request or an error status. Most invalid
 // requests are covered by the httpserver tests, which send them to a real server.
-func TestCheckParsesAndValidatesHeaders(t *testing.T) {
+func TestRequestHeadersAreParsedAndValidated(t *testing.T) {
 	t.Parallel()
 	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"
 	for in, want := range map[string]string{
@@ -83,12 +83,12 @@ func TestCheckParsesAndValidatesHeaders(t *testing.T) {
 				got += ", upgrade " + string(h.Upgrade)
 			}
 			if body := in[h.Size:]; !strings.HasSuffix(in[:h.Size], "\r\n\r\n") || strings.Contains(body, "\r\n") {
-				t.Errorf("%q: Size does not match the end of the headers; remaining input is %q", in, body)
+				t.Errorf("request %q: parsed header size is wrong, leaving %q as the body", in, body)
 			}
 		}
 
 		if got != want {
-			t.Errorf("Check(%q) = %q, want %q", in, got, want)
+			t.Errorf("request %q was parsed as %q, want %q", in, got, want)
 		}
 	}
 }
@@ -136,7 +136,7 @@ func FuzzRead(f *testing.F) {
 			err = nil // ignore errors in the body
 		}
 		if err != nil {
-			t.Fatalf("Check accepted %q, but net/http rejected it: %v", in, err)
+			t.Fatalf("our parser accepted the request %q, but net/http rejected it: %v", in, err)
 		}
 
 		if string(h.Method) != want.Method {

@@ -20,7 +20,7 @@ const staleDelay = 150 * time.Millisecond
 
 // A write is dropped if its client disconnects while it is queued ahead of the server. The clients
 // only half-close, so that they can still read the response.
-func TestAbandonedWriteIsDropped(t *testing.T) {
+func TestQueuedWriteIsDroppedIfClientDisconnects(t *testing.T) {
 	t.Parallel()
 	const deleteA = "DELETE /a HTTP/1.1\r\nHost: x\r\n\r\n"
 	const bodySize = 256 << 10 // fits in the client's socket buffer but not the server's
@@ -92,7 +92,7 @@ func (l closeReadListener) Accept() (net.Conn, error) {
 }
 
 // The server must not mistake its own half-close for the client's, and must still notice the client's.
-func TestServerHalfCloseDoesNotDropWrite(t *testing.T) {
+func TestHalfCloseByServerIsNotMistakenForClientDisconnect(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux reports the state of a connection")
@@ -116,12 +116,12 @@ func TestServerHalfCloseDoesNotDropWrite(t *testing.T) {
 	go func() { _ = s.Serve((*testHandler)(s)) }() // an error would fail the checks below
 	connected.wantBodies("served /put abc")
 	if got, _ := io.ReadAll(disconnected.in); !strings.Contains(string(got), `"client_left"`) {
-		t.Errorf("response to the disconnected client = %.200q, want client_left", got)
+		t.Errorf("response to the disconnected client = %.200q, want the error client_left", got)
 	}
 }
 
 // Clients such as "nc -N" half-close right after sending a request and then wait for the response.
-func TestWriteIsServedAfterImmediateHalfClose(t *testing.T) {
+func TestWriteIsServedIfClientHalfClosesRightAfterSending(t *testing.T) {
 	t.Parallel()
 	harness.RequireArrivalTimes(t)
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
@@ -134,7 +134,7 @@ func TestWriteIsServedAfterImmediateHalfClose(t *testing.T) {
 	})
 
 	// Retry, because a busy machine can delay the write enough for it to be dropped.
-	harness.Until(t, "a half-closed write to be served", func() bool {
+	harness.Until(t, "a write from a half-closed client to be served", func() bool {
 		c := s.dial(t)
 		c.send(putAbc)
 		_ = c.CloseWrite() // an error would fail the checks below
@@ -145,7 +145,7 @@ func TestWriteIsServedAfterImmediateHalfClose(t *testing.T) {
 
 // A large body stalls in the client's socket while the server isn't reading. When the rest finally
 // arrives, it looks fresh even though the client disconnected long ago.
-func TestAbandonedWriteWithStalledBodyIsDropped(t *testing.T) {
+func TestStalledUploadIsDroppedIfClientHasDisconnected(t *testing.T) {
 	t.Parallel()
 	const bodySize = 256 << 10 // fits in the client's socket buffer but not the server's
 	headersRead, clientGone := make(chan struct{}), make(chan struct{})
@@ -169,6 +169,6 @@ func TestAbandonedWriteWithStalledBodyIsDropped(t *testing.T) {
 	close(clientGone)
 
 	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientGone.Message) {
-		t.Errorf("response = %.200q, want client_left", got)
+		t.Errorf("response to the abandoned upload = %.200q, want the error client_left", got)
 	}
 }

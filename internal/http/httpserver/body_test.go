@@ -18,7 +18,7 @@ func serveBodyLength(x *httpserver.Exchange) {
 	respond(x, fmt.Sprintf("%d bytes, trailers %v, error %v", n, x.HasTrailers(), err))
 }
 
-func TestStreamReadsRequestBody(t *testing.T) {
+func TestHandlerCanStreamRequestBody(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	s := startServer(t, l, func(s *testServer) { s.serve = serveBodyLength })
@@ -53,7 +53,7 @@ func TestStreamReadsRequestBody(t *testing.T) {
 		c.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
 		_ = c.CloseWrite()
 		if got := c.readBody(); strings.HasSuffix(got, "error <nil>") {
-			t.Errorf("%q: handler reported %q, want a read error", request, got)
+			t.Errorf("request %q has an invalid body, but the handler reported %q, want a read error", request, got)
 		}
 		c.wantEOF()
 	}
@@ -82,7 +82,7 @@ func TestRequestCannotBeSmuggledInTrailers(t *testing.T) {
 
 // The server sends "100 Continue" only if WantsBody returns true. The Expect header's name is
 // case-insensitive.
-func TestContinueIsSentOnlyIfBodyIsWanted(t *testing.T) {
+func TestServerSends100ContinueOnlyIfHandlerWantsBody(t *testing.T) {
 	t.Parallel()
 	const request = "PUT %s HTTP/1.1\r\nHost: x\r\n%s: 100-continue\r\nContent-Length: 3\r\n\r\n"
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
@@ -116,7 +116,7 @@ func TestContinueIsSentOnlyIfBodyIsWanted(t *testing.T) {
 
 // The handler runs before the body arrives. If it leaves a small body unread, the connection can
 // still be reused.
-func TestHandlerDoesNotWaitForTheBody(t *testing.T) {
+func TestHandlerRunsBeforeRequestBodyArrives(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
@@ -146,7 +146,7 @@ func TestHeaderTimeoutDoesNotApplyToBody(t *testing.T) {
 // With any framing, each part of a streamed response must reach the client immediately, and a
 // truncated response must not look complete. By default, fasthttp would buffer a body of known
 // length and send chunks to HTTP/1.0 clients.
-func TestSendFlushesAndSignalsTruncation(t *testing.T) {
+func TestStreamedResponseIsFlushedAndTruncationIsDetectable(t *testing.T) {
 	t.Parallel()
 	for _, version := range []string{"1.1", "1.0"} {
 		for _, length := range []int{4, -1} {
@@ -205,7 +205,7 @@ func TestSendFlushesAndSignalsTruncation(t *testing.T) {
 
 // The client never receives more bytes than the headers declare. If the body falls short, the
 // connection is closed so that the next response can't be mistaken for the rest of it.
-func TestSendEnforcesContentLength(t *testing.T) {
+func TestStreamedResponseCannotExceedContentLength(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		request        string
@@ -243,7 +243,7 @@ func TestSendEnforcesContentLength(t *testing.T) {
 
 		name := fmt.Sprintf("%s, status %d, length %d", tc.request, tc.status, tc.length)
 		if err := <-result; err != tc.wantErr {
-			t.Errorf("%s: second write returned %v, want %v", name, err, tc.wantErr)
+			t.Errorf("%s: the handler's second write to the response body returned %v, want %v", name, err, tc.wantErr)
 		}
 		if got != tc.want {
 			t.Errorf("%s: body = %q, want %q", name, got, tc.want)
@@ -253,7 +253,7 @@ func TestSendEnforcesContentLength(t *testing.T) {
 
 // The server must not reset a client that is still uploading, even one that asked to close the
 // connection, because a reset can discard the response.
-func TestEarlyResponseDoesNotResetConnection(t *testing.T) {
+func TestRespondingDuringUploadDoesNotResetConnection(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	for _, head := range []string{"PUT /quick HTTP/1.1\r\nConnection: close", "PUT /quick HTTP/1.0"} {
@@ -265,7 +265,7 @@ func TestEarlyResponseDoesNotResetConnection(t *testing.T) {
 	}
 }
 
-func TestBlankLineDoesNotStartHeaderTimeout(t *testing.T) {
+func TestBlankLineAfterRequestDoesNotStartHeaderTimeout(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.HeaderTimeout = time.Second
@@ -292,7 +292,7 @@ func TestBlankLineDoesNotStartHeaderTimeout(t *testing.T) {
 
 // The balancer logs the request when a streamed response finishes, so the headers must not have
 // been reused for another client by then.
-func TestHeadersAreValidInDoneCallback(t *testing.T) {
+func TestHeadersStayReadableUntilStreamedResponseFinishes(t *testing.T) {
 	t.Parallel()
 	targets := make(chan string, 1)
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
@@ -305,13 +305,13 @@ func TestHeadersAreValidInDoneCallback(t *testing.T) {
 
 	s.dial(t).send("GET /long HTTP/1.1\r\nHost: x\r\n\r\n")
 	if got := <-targets; got != "/long mine" {
-		t.Errorf("done callback saw %q, want \"/long mine\"; the request was released too early", got)
+		t.Errorf("path and header in the completion callback = %q, want \"/long mine\"; they were freed too early", got)
 	}
 }
 
 // A response sent in the middle of an upload must reach a client that only reads after it has
 // finished sending.
-func TestEarlyResponseReachesTheClient(t *testing.T) {
+func TestClientReceivesResponseSentDuringItsUpload(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.BodyBytes = 1 << 20
@@ -360,7 +360,7 @@ func wantUpgrade(t *testing.T, in *bufio.Reader) {
 
 // A tunnel receives any data sent along with the upgrade request. It survives Shutdown but not
 // Close.
-func TestTunnelSurvivesShutdown(t *testing.T) {
+func TestUpgradedConnectionSurvivesGracefulShutdown(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) { s.serve = serveEchoTunnel })
 	c := s.dial(t)
@@ -376,14 +376,14 @@ func TestTunnelSurvivesShutdown(t *testing.T) {
 	c.sendParts("data", " and more")
 	_ = c.CloseWrite()
 	if got, want := c.readAll(), "early data and more"; got != want {
-		t.Errorf("tunnel echoed %q, want %q", got, want)
+		t.Errorf("upgraded connection echoed %q, want %q", got, want)
 	}
 
 	_ = s.Close()
 	other.wantEOF()
 }
 
-func TestMuxRequestsAreValidated(t *testing.T) {
+func TestMultiplexedRequestsAreValidated(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, smallLimits())
 	c := s.dial(t)

@@ -73,19 +73,19 @@ func FuzzServer(f *testing.F) {
 			hasBody := resp.Request.Method != http.MethodHead
 			if accepted := i < len(got); accepted {
 				if resp.Status != http.StatusOK {
-					t.Errorf("%q: accepted request %d: status = %d, want 200", in, i, resp.Status)
+					t.Errorf("input %q: server accepted request %d but sent status %d, want 200", in, i, resp.Status)
 				}
 				if hasBody && string(resp.Body) != "fine" {
-					t.Errorf("%q: accepted request %d: body = %q, want fine", in, i, resp.Body)
+					t.Errorf("input %q: server accepted request %d but sent body %q, want \"fine\"", in, i, resp.Body)
 				}
 				continue
 			}
 
 			if resp.Status < 400 {
-				t.Errorf("%q: rejected request %d: status = %d, want at least 400", in, i, resp.Status)
+				t.Errorf("input %q: server rejected request %d but sent status %d, want at least 400", in, i, resp.Status)
 			}
 			if hasBody && !bytes.Contains(resp.Body, []byte(`"error"`)) {
-				t.Errorf("%q: rejected request %d: body = %q, want a JSON error", in, i, resp.Body)
+				t.Errorf("input %q: server rejected request %d but sent body %q, want a JSON error", in, i, resp.Body)
 			}
 		}
 	})

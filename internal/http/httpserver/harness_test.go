@@ -188,7 +188,7 @@ func (c *client) readBody() string {
 	}
 
 	if resp.Status != 200 {
-		c.t.Fatalf("status = %d, want 200; body: %.200q", resp.Status, resp.Body)
+		c.t.Fatalf("response status = %d, want 200; body: %.200q", resp.Status, resp.Body)
 	}
 	if _, err := time.Parse(time.RFC1123, resp.Header.Get("Date")); err != nil {
 		c.t.Fatalf("invalid Date header: %v", err)

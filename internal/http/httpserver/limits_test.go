@@ -82,7 +82,7 @@ func TestBusyConnectionsAreNotEvicted(t *testing.T) {
 
 // A connection is counted until it closes, even if the client disconnects while a response is
 // pending.
-func TestConnectionsAreCounted(t *testing.T) {
+func TestConnectionsAreCountedUntilTheyClose(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.Conns = 3
@@ -193,7 +193,7 @@ func TestBusyClientDoesNotStarveOthers(t *testing.T) {
 
 // Large bodies share one memory limit across all clients. Small requests are still served when it
 // is reached.
-func TestMemoryIsLimited(t *testing.T) {
+func TestLargeUploadIsRejectedAtMemoryLimit(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
 	l.MemoryBytes = 4 << 20 // at most 3 MiB per client
@@ -253,7 +253,7 @@ func TestStalledConnectionsCannotExhaustMemory(t *testing.T) {
 	}
 	harness.Eventually(t, "connections to be closed", func() error {
 		if st := s.Stats(); st.Open == 10 || st.Memory > int64(l.MemoryBytes) {
-			return fmt.Errorf("%d connections hold %d bytes, want fewer than 10 and at most %d", st.Open, st.Memory, l.MemoryBytes)
+			return fmt.Errorf("%d connections hold %d bytes, want at most 9 connections and %d bytes", st.Open, st.Memory, l.MemoryBytes)
 		}
 		return nil
 	})

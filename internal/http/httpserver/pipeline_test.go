@@ -11,7 +11,7 @@ import (
 
 // Pipelined requests are answered in order, regardless of how each is handled or where the input is
 // split.
-func TestResponsesAreInOrder(t *testing.T) {
+func TestPipelinedRequestsAreAnsweredInOrder(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	requests := []string{quickGet, echoGet, waitGet, putAbc, bigGet}
@@ -49,7 +49,7 @@ func TestResponsesAreInOrder(t *testing.T) {
 
 // Every request must be served, even if the pipeline spans many reads and is immediately followed
 // by EOF.
-func TestLongPipelineIsFullyServed(t *testing.T) {
+func TestEveryRequestInLongPipelineIsServed(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	const numRequests = 10000
@@ -103,7 +103,7 @@ func TestBodyIsNeverParsedAsRequest(t *testing.T) {
 
 // Requests that arrive while earlier responses are being written must each be answered exactly
 // once.
-func TestOverlappingRequestsAreAnsweredOnce(t *testing.T) {
+func TestEachPipelinedRequestIsAnsweredExactlyOnce(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) { s.release = nil })
 	const numRequests = 4000
@@ -167,7 +167,7 @@ func TestPipelinedResponsesAreFlushedImmediately(t *testing.T) {
 }
 
 // fasthttp does not recover from panics, so the server has to.
-func TestPanicOnlyAffectsItsConnection(t *testing.T) {
+func TestHandlerPanicDoesNotAffectOtherConnections(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
@@ -185,7 +185,7 @@ func TestPanicOnlyAffectsItsConnection(t *testing.T) {
 
 	rawRoundTrip(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
 	if s.ServeFrames(func(*httpserver.Frames) { panic("deliberate panic") }) {
-		t.Error("ServeFrames = true after a panic, want false")
+		t.Error("ServeFrames reported success although its callback panicked")
 	}
 
 	c := s.dial(t)

@@ -37,7 +37,7 @@ func startBehindProxy(t *testing.T, configure ...func(*testServer)) *testServer 
 
 // The address in a PROXY header replaces the proxy's own, with or without TLS, even if the header
 // is fragmented.
-func TestProxyHeaderSetsClientAddress(t *testing.T) {
+func TestProxyProtocolHeaderSetsClientAddress(t *testing.T) {
 	t.Parallel()
 	cert, pool := selfSignedCert(t)
 	s := startBehindProxy(t, func(s *testServer) { s.tls = &tls.Config{Certificates: []tls.Certificate{cert}} })
@@ -96,7 +96,7 @@ func TestProxyHeaderSetsClientAddress(t *testing.T) {
 
 // A PROXY header is rejected if it is malformed, follows another one or comes from an untrusted
 // address.
-func TestInvalidProxyHeaderIsRejected(t *testing.T) {
+func TestInvalidProxyProtocolHeaderIsRejected(t *testing.T) {
 	t.Parallel()
 	trusting, untrusting := startBehindProxy(t), startServer(t, smallLimits())
 	for name, tc := range map[string]struct {
@@ -126,7 +126,7 @@ func TestInvalidProxyHeaderIsRejected(t *testing.T) {
 	}
 }
 
-func TestProxyHeaderFromHAProxyIsAccepted(t *testing.T) {
+func TestServerAcceptsProxyProtocolFromHAProxy(t *testing.T) {
 	t.Parallel()
 	binary, err := harness.LookPath("haproxy")
 	if err != nil {
@@ -154,7 +154,7 @@ func TestProxyHeaderFromHAProxyIsAccepted(t *testing.T) {
 }
 
 // Behind a trusted proxy, each client gets its own share of the connection limit.
-func TestPerClientLimitAppliesBehindProxy(t *testing.T) {
+func TestEachClientBehindProxyHasItsOwnConnectionLimit(t *testing.T) {
 	t.Parallel()
 	s := startBehindProxy(t)
 	l := httpserver.DefaultLimits()

@@ -27,7 +27,7 @@ func TestShutdownClosesIdleConnections(t *testing.T) {
 }
 
 // Connections that are still in the accept queue when Shutdown is called must be served.
-func TestShutdownDrainsAcceptQueue(t *testing.T) {
+func TestConnectionsInAcceptQueueAreServedDuringShutdown(t *testing.T) {
 	t.Parallel()
 	for range 20 {
 		s := startServer(t, httpserver.DefaultLimits())
@@ -51,7 +51,7 @@ func TestShutdownDrainsAcceptQueue(t *testing.T) {
 	}
 }
 
-func TestDrainSendsConnectionClose(t *testing.T) {
+func TestDrainingServerSendsConnectionCloseHeader(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	requests := []string{quickGet, echoGet, waitGet, putAbc}
@@ -84,7 +84,7 @@ func TestDrainSendsConnectionClose(t *testing.T) {
 	}
 }
 
-func TestShutdownWaitsForResponses(t *testing.T) {
+func TestShutdownWaitsForInFlightRequests(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
@@ -94,7 +94,7 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 	shutdownErr := make(chan error, 1)
 	go func() { shutdownErr <- s.shutdown() }()
 	if err := <-s.serveErr; err != nil { // wait for the server to stop accepting
-		t.Errorf("Serve = %v, want nil", err)
+		t.Errorf("Serve returned %v during Shutdown, want nil", err)
 	}
 	select {
 	case err := <-shutdownErr:
@@ -111,7 +111,7 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 }
 
 // Close disconnects clients immediately but waits for their handlers.
-func TestCloseDisconnectsClients(t *testing.T) {
+func TestClosingServerDisconnectsClients(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)
@@ -121,7 +121,7 @@ func TestCloseDisconnectsClients(t *testing.T) {
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	if b, err := c.in.ReadByte(); err == nil {
-		t.Errorf("read %q after Close, want a closed connection", b)
+		t.Errorf("client read %q after the server was closed, want a closed connection", b)
 	}
 	select {
 	case err := <-closed:

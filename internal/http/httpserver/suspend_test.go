@@ -28,7 +28,7 @@ func startSuspendingServer(t *testing.T, wait func(context.Context)) *testServer
 	})
 }
 
-func TestSuspendedRequestsKeepTheirOrder(t *testing.T) {
+func TestResponsesStayInOrderWhenHandlerSuspendsRequests(t *testing.T) {
 	t.Parallel()
 	s := startSuspendingServer(t, func(context.Context) {})
 	c := s.dial(t)
@@ -46,7 +46,7 @@ func TestSuspendedRequestsKeepTheirOrder(t *testing.T) {
 	c.wantEOF()
 }
 
-func TestDisconnectCancelsSuspendedRequest(t *testing.T) {
+func TestSuspendedRequestIsCancelledIfClientDisconnects(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{})
 	s := startSuspendingServer(t, func(ctx context.Context) {
@@ -64,7 +64,7 @@ func TestDisconnectCancelsSuspendedRequest(t *testing.T) {
 }
 
 // A short wait can finish while fasthttp's goroutine is still running.
-func TestManyConnectionsCanSuspendConcurrently(t *testing.T) {
+func TestHandlerCanSuspendManyRequestsConcurrently(t *testing.T) {
 	t.Parallel()
 	s := startSuspendingServer(t, func(context.Context) {})
 	clients := make([]*client, 50)

@@ -105,7 +105,7 @@ func TestPipeliningWorksOverTLS(t *testing.T) {
 			in := bufio.NewReader(c)
 			for i, want := range bodies {
 				if err := checkBody(in, want); err != nil {
-					t.Errorf("%d-byte writes, response %d: %v", size, i, err)
+					t.Errorf("with requests sent in %d-byte chunks, response %d is wrong: %v", size, i, err)
 					return
 				}
 			}
@@ -137,7 +137,7 @@ func TestTLSConnectionIsKeptAlive(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := checkBody(in, want); err != nil {
-			t.Fatalf("request %d: %v", i, err)
+			t.Fatalf("request %d on the same TLS connection failed: %v", i, err)
 		}
 	}
 
@@ -149,7 +149,7 @@ func TestTLSConnectionIsKeptAlive(t *testing.T) {
 	}
 }
 
-func TestTLSOnlyRejectsPlaintext(t *testing.T) {
+func TestPlaintextIsRejectedWhenTLSIsRequired(t *testing.T) {
 	t.Parallel()
 	s, dial := startTLS(t, func(s *testServer) { s.tlsOnly = true })
 
@@ -178,7 +178,7 @@ func TestTLSOnlyRejectsPlaintext(t *testing.T) {
 	s.wantOpen(1)
 }
 
-func TestTunnelWorksOverTLS(t *testing.T) {
+func TestUpgradedConnectionWorksOverTLS(t *testing.T) {
 	t.Parallel()
 	_, dial := startTLS(t, func(s *testServer) { s.serve = serveEchoTunnel })
 	c := dial()
@@ -191,9 +191,9 @@ func TestTunnelWorksOverTLS(t *testing.T) {
 	wantUpgrade(t, in)
 	got, err := io.ReadAll(in)
 	if err != nil {
-		t.Fatalf("reading from the tunnel: %v", err)
+		t.Fatalf("reading from the upgraded connection: %v", err)
 	}
 	if want := "early and late"; string(got) != want {
-		t.Errorf("tunnel echoed %q, want %q", got, want)
+		t.Errorf("upgraded connection echoed %q, want %q", got, want)
 	}
 }

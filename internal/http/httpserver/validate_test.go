@@ -186,12 +186,12 @@ func TestRequestLineMustEndInCRLF(t *testing.T) {
 
 		c.send(line + "Host: x\r\n\r\n")
 		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
-			t.Errorf("%q: response = %q, want status 400", line, got)
+			t.Errorf("request line %q: response = %q, want status 400", line, got)
 		}
 
 		got := rawRoundTrip(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n")
 		if !strings.Contains(got, "HTTP/1.1 400") {
-			t.Errorf("%q in a pipeline: response = %q, want status 400", line, got)
+			t.Errorf("pipelined request line %q: response = %q, want status 400", line, got)
 		}
 	}
 }

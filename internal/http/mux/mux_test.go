@@ -108,7 +108,7 @@ func (n *fakeNode) startSlowCall(c *mux.Client, timeout time.Duration) <-chan er
 }
 
 // Each caller receives its own response, even while another call is blocked.
-func TestEachCallGetsItsResponse(t *testing.T) {
+func TestConcurrentCallsReceiveTheirOwnResponses(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
@@ -133,7 +133,7 @@ func TestEachCallGetsItsResponse(t *testing.T) {
 	}
 }
 
-func TestLateResponseIsDiscarded(t *testing.T) {
+func TestResponseIsDiscardedIfCallHasTimedOut(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
@@ -159,18 +159,18 @@ func TestLateResponseIsDiscarded(t *testing.T) {
 }
 
 // A mux that delivers no responses for an entire timeout may be dead, so it stops accepting calls.
-func TestUnresponsiveMuxRejectsNewCalls(t *testing.T) {
+func TestNewCallsAreRejectedOnUnresponsiveConnection(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := n.client()
 	<-n.startSlowCall(c, 100*time.Millisecond)
 	if err := roundTrip(c, "next", time.Minute); err != errNoStream {
-		t.Errorf("call on an unresponsive mux returned %v, want %v", err, errNoStream)
+		t.Errorf("call on an unresponsive connection returned %v, want %v", err, errNoStream)
 	}
 }
 
 // In-flight requests complete no matter which side calls Close.
-func TestCloseWaitsForResponses(t *testing.T) {
+func TestInFlightCallCompletesWhenEitherSideCloses(t *testing.T) {
 	t.Parallel()
 	for _, side := range []string{"node", "balancer"} {
 		n := startNode(t)
@@ -184,7 +184,7 @@ func TestCloseWaitsForResponses(t *testing.T) {
 		}
 		n.release()
 		if err := <-slow; err != nil {
-			t.Errorf("in-flight call failed after the %s closed the mux: %v", side, err)
+			t.Errorf("in-flight call failed after the %s called Close: %v", side, err)
 		}
 		<-n.done
 	}
@@ -209,17 +209,17 @@ func TestInvalidFrameClosesConnection(t *testing.T) {
 
 		got, err := io.ReadAll(n.conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("%s: server did not close the connection", name)
+			t.Errorf("invalid frame (%s): server did not close the connection", name)
 		}
 		if len(got) > 0 {
-			t.Errorf("%s: server sent %q, want no response", name, got)
+			t.Errorf("invalid frame (%s): server sent %q, want no response", name, got)
 		}
 	}
 }
 
 // Small requests can produce large responses. The server must limit how many it buffers for a slow
 // reader.
-func TestResponsesDoNotPileUp(t *testing.T) {
+func TestServerLimitsResponseBufferingForSlowReader(t *testing.T) {
 	t.Parallel()
 	const requests = 64
 	large := make([]byte, protocol.MaxMessage)
@@ -249,7 +249,7 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 			t.Fatalf("reading responses: %v", err)
 		}
 		if limit := 4 * len(large); n > limit {
-			t.Fatalf("server buffered %d bytes, want at most %d", n, limit)
+			t.Fatalf("server buffered %d bytes of responses, want at most %d", n, limit)
 		}
 		total += n
 	}
@@ -281,7 +281,7 @@ func FuzzServer(f *testing.F) {
 }
 
 // On a slow link, the kernel can take seconds to accept the requests. That must not close the mux.
-func TestSlowLinkDoesNotTimeOut(t *testing.T) {
+func TestLargeCallsDoNotTimeOutOnSlowLink(t *testing.T) {
 	t.Parallel()
 	n := startNode(t)
 	c := mux.NewClient(throttledConn{n.conn})

@@ -25,7 +25,7 @@ func (c *busyConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
+func TestSendReturnsEvenIfOtherCallersKeepQueueingFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		conn := &busyConn{remaining: 100}
@@ -35,17 +35,17 @@ func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
 		start := time.Now()
 		call.Send([]byte("request"))
 		if took, limit := time.Since(start), maxCallerRounds*time.Second; took > limit {
-			t.Errorf("Send took %v, want at most %v", took, limit)
+			t.Errorf("Send took %v on a busy connection, want at most %v", took, limit)
 		}
 
 		time.Sleep(time.Hour)
 		conn.out.mu.Lock()
 		defer conn.out.mu.Unlock()
 		if conn.remaining > 0 {
-			t.Errorf("flushing stopped with %d writes remaining, want 0", conn.remaining)
+			t.Errorf("the writer stopped with %d frames left to send, want 0", conn.remaining)
 		}
 		if n := len(conn.out.queue); n > 0 {
-			t.Errorf("%d bytes are still queued, want 0", n)
+			t.Errorf("%d bytes are still in the send queue after an hour, want 0", n)
 		}
 	})
 }

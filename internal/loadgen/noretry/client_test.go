@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestClassify(t *testing.T) {
+func TestWriteOutcomeIsDerivedFromResponseOrError(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		r    Response
@@ -69,7 +69,7 @@ func TestClosedIdleConnectionIsNotReused(t *testing.T) {
 					t.Fatalf("PUT: status = %d, want 200", resp.Status)
 				}
 				if len(c.idle) != 1 {
-					t.Fatalf("got %d idle connections, want 1", len(c.idle))
+					t.Fatalf("client has %d idle connections after a request, want 1", len(c.idle))
 				}
 
 				(<-conns).Close()
@@ -84,7 +84,7 @@ func TestClosedIdleConnectionIsNotReused(t *testing.T) {
 	}
 }
 
-func TestReasonOmitsAddress(t *testing.T) {
+func TestFailureReasonOmitsServerAddress(t *testing.T) {
 	t.Parallel()
 	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // nothing listens on this port
 	_, err := c.Do(http.MethodGet, "/", nil)
@@ -93,6 +93,6 @@ func TestReasonOmitsAddress(t *testing.T) {
 		t.Errorf("request to a closed port: error = %v, want ErrNotSent", err)
 	}
 	if got, want := Reason(Response{}, err), "connection refused"; got != want {
-		t.Errorf("Reason = %q, want %q", got, want)
+		t.Errorf("failure reason for a closed port = %q, want %q", got, want)
 	}
 }

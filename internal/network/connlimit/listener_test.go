@@ -104,14 +104,14 @@ func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 					t.Error(err)
 				}
 				if n := logs.Len(); n != 1 {
-					t.Errorf("logged %d warnings, want 1: %v", n, logs.All())
+					t.Errorf("listener logged %d warnings for 500 temporary errors, want 1: %v", n, logs.All())
 				}
 			})
 		})
 	}
 }
 
-func TestWarningMentionsSettingOnlyIfSet(t *testing.T) {
+func TestFileLimitWarningSuggestsSettingOnlyIfOneExists(t *testing.T) {
 	t.Parallel()
 	for _, setting := range []string{"", "max-connections"} {
 		l, logs := newTestListener(Unbounded, syscall.EMFILE)
@@ -122,7 +122,7 @@ func TestWarningMentionsSettingOnlyIfSet(t *testing.T) {
 
 		hint := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
 		if got, want := strings.Contains(hint, "max-connections"), setting != ""; got != want {
-			t.Errorf("Setting %q: remedy %q mentions max-connections = %t, want %t", setting, hint, got, want)
+			t.Errorf("with Setting = %q, the warning advises %q; mentions max-connections = %t, want %t", setting, hint, got, want)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	}
 }
 
-func TestCloseInterruptsAcceptBackoff(t *testing.T) {
+func TestClosingListenerInterruptsBackoffInAccept(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestListener(Unbounded, syscall.EMFILE)
@@ -154,12 +154,12 @@ func TestCloseInterruptsAcceptBackoff(t *testing.T) {
 			t.Errorf("Accept error = %v, want net.ErrClosed", err)
 		}
 		if took := time.Since(start); took > 0 {
-			t.Errorf("Accept returned %v after Close, want immediately", took)
+			t.Errorf("Accept took %v to return after Close, want no delay", took)
 		}
 	})
 }
 
-func TestDescriptorExhaustionEvictsIdleConnection(t *testing.T) {
+func TestIdleConnectionIsEvictedWhenFileDescriptorsRunOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestListener(Unbounded, syscall.EMFILE)
@@ -171,10 +171,10 @@ func TestDescriptorExhaustionEvictsIdleConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !first.evicted {
-			t.Error("the older connection was not evicted")
+			t.Error("the older idle connection was not evicted when file descriptors ran out")
 		}
 		if second.evicted {
-			t.Error("the newer connection was evicted")
+			t.Error("the newer connection was evicted when file descriptors ran out, want only the older one evicted")
 		}
 		_ = l.Close()
 	})
@@ -182,7 +182,7 @@ func TestDescriptorExhaustionEvictsIdleConnection(t *testing.T) {
 
 // Eviction order depends on idle time rather than on when a connection was accepted. Busy
 // connections are never evicted.
-func TestLongestIdleIsEvictedFirst(t *testing.T) {
+func TestLongestIdleConnectionIsEvictedFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 20
@@ -215,10 +215,10 @@ func TestLongestIdleIsEvictedFirst(t *testing.T) {
 		}
 
 		if _, ok := admit(l); ok {
-			t.Error("new connection was admitted while all others were busy")
+			t.Error("new connection was admitted at the limit although all others were busy")
 		}
 		if got := l.Open(); got != limit {
-			t.Errorf("Open = %d, want %d", got, limit)
+			t.Errorf("%d connections are open after the evictions, want %d", got, limit)
 		}
 		if conns[limit-1].SetBusy() {
 			t.Error("SetBusy returned true for an evicted connection")
@@ -226,14 +226,14 @@ func TestLongestIdleIsEvictedFirst(t *testing.T) {
 
 		_ = l.Close()
 		if n := logs.Len(); n != 1 {
-			t.Errorf("logged %d warnings, want 1", n)
+			t.Errorf("listener logged %d warnings after reaching its connection limit, want 1", n)
 		}
 	})
 }
 
 // A new connection gets time to send a request before it can be evicted, no matter how many others
 // are waiting.
-func TestNewConnectionsAreNotEvicted(t *testing.T) {
+func TestNewConnectionHasGracePeriodBeforeEviction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestListener(1)
@@ -242,10 +242,10 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 		for range 10 {
 			start := time.Now()
 			if _, ok := admit(l); !ok {
-				t.Error("connection was refused, want it admitted")
+				t.Error("new connection was refused at the limit, want it to wait and then evict the previous one")
 			}
 			if took := time.Since(start); took != minIdle {
-				t.Errorf("Admit took %v, want %v", took, minIdle)
+				t.Errorf("admitting a connection at the limit took %v, want the grace period of %v", took, minIdle)
 			}
 		}
 		_ = l.Close()
@@ -254,7 +254,7 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 
 // Above three quarters of the limit, the address with the most connections can only evict its own,
 // even if others have been idle for longer. It can only block the accept queue briefly.
-func TestOneAddressCannotStarveOthers(t *testing.T) {
+func TestConnectionFloodFromOneIPCannotStarveOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 40
@@ -269,13 +269,13 @@ func TestOneAddressCannotStarveOthers(t *testing.T) {
 			}
 		}
 		if quiet.evicted {
-			t.Error("the flood evicted another address's connection")
+			t.Error("a connection flood from one address evicted another address's connection")
 		}
 		if got, want := l.Open(), limit*3/4; got != want {
-			t.Errorf("Open = %d after the flood, want %d", got, want)
+			t.Errorf("%d connections are open after a flood from one address, want %d", got, want)
 		}
 		if took := time.Since(start); took > 2*minIdle {
-			t.Errorf("the flood blocked Admit for %v, want at most %v", took, 2*minIdle)
+			t.Errorf("a connection flood from one address blocked the listener for %v, want at most %v", took, 2*minIdle)
 		}
 
 		time.Sleep(time.Second)
@@ -291,7 +291,7 @@ func TestOneAddressCannotStarveOthers(t *testing.T) {
 		}
 		for i := l.Open(); i < limit; i++ {
 			if _, ok := admitFrom(l, "10.0.0.3"); !ok {
-				t.Errorf("connection %d from another address was refused", i)
+				t.Errorf("connection %d from a well-behaved address was refused below the limit", i)
 			}
 		}
 
@@ -312,7 +312,7 @@ func TestOneAddressCannotStarveOthers(t *testing.T) {
 
 // Some descriptors are reserved for other purposes, but Clamp always allows at least one
 // connection.
-func TestConnectionLimitFitsFileLimit(t *testing.T) {
+func TestConnectionLimitStaysBelowOpenFileLimit(t *testing.T) {
 	t.Parallel()
 	for files, want := range map[int]int{300: 164, 1024: 555, 65536: 56320, 1 << 30: 1<<30 - 1024 - 1<<27} {
 		if got := MaxClientConns(files); got != want {

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/internal/network/connlimit"
 )
 
-func TestSharesLimitHeaviestUser(t *testing.T) {
+func TestOneClientCannotUseAllOfSharedQuota(t *testing.T) {
 	t.Parallel()
 	a, b, c := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fe80::1%eth0"), netip.MustParseAddr("fe80::2")
 	var s connlimit.Shares
@@ -31,6 +31,6 @@ func TestSharesLimitHeaviestUser(t *testing.T) {
 	s.Release(a, 50)
 	s.Release(b, 25) // includes c's units, since they share a /64
 	if n := s.Used(); n != 0 {
-		t.Errorf("Used = %d after releasing everything, want 0", n)
+		t.Errorf("%d units of the quota are in use after all were released, want 0", n)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestUnsentDataIsLimitedForStalledClient(t *testing.T) {
+func TestKernelBufferingIsLimitedIfClientStopsReading(t *testing.T) {
 	harness.RequireUnsentLimit(t)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -40,9 +40,9 @@ func TestUnsentDataIsLimitedForStalledClient(t *testing.T) {
 	_ = server.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
 	n, err := server.Write(response)
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("Write error = %v, want a timeout", err)
+		t.Errorf("write to a client that is not reading returned %v, want a timeout", err)
 	}
 	if want := 3 * maxUnsent; n > want {
-		t.Errorf("kernel accepted %d bytes, want at most %d", n, want)
+		t.Errorf("kernel buffered %d bytes for a client that is not reading, want at most %d", n, want)
 	}
 }

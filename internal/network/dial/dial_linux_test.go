@@ -15,7 +15,7 @@ import (
 
 // Linux drops SYNs while the accept queue is full. Eager should keep retrying and connect once the
 // queue drains.
-func TestEagerRetriesUnansweredSYN(t *testing.T) {
+func TestDialerRetriesWhenSYNIsUnanswered(t *testing.T) {
 	t.Parallel()
 	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -67,6 +67,6 @@ func TestEagerRetriesUnansweredSYN(t *testing.T) {
 	}
 	defer conn.Close()
 	if err := <-dialed; err != nil {
-		t.Errorf("Eager failed after the accept queue drained: %v", err)
+		t.Errorf("dial failed even after the server's accept queue drained: %v", err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/internal/network/freeport"
 )
 
-func TestReservationIsExclusive(t *testing.T) {
+func TestPortCannotBeReservedTwice(t *testing.T) {
 	addr, release, err := freeport.Any()
 	if err != nil {
 		t.Fatal(err)

@@ -58,7 +58,7 @@ func TestParseExpandsAndValidatesHosts(t *testing.T) {
 	}
 }
 
-func TestExpandKeepsSchemesAndPorts(t *testing.T) {
+func TestExpandingHostRangeKeepsSchemeAndPort(t *testing.T) {
 	t.Parallel()
 	got, err := hostlist.Expand("https://N{1..2}:8443,[::1]:808{1..2}")
 	if err != nil {
@@ -71,11 +71,11 @@ func TestExpandKeepsSchemesAndPorts(t *testing.T) {
 	}
 }
 
-func TestExtendRequiresSingleHostNameRange(t *testing.T) {
+func TestHostListCanBeExtendedOnlyIfItIsOneRangeOfNames(t *testing.T) {
 	t.Parallel()
 	got := hostlist.Extend("D-{1..2}.nodes")
 	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {
-		t.Errorf("Extend = %q, want prefix %q", got, want)
+		t.Errorf("extended host list = %q, want prefix %q", got, want)
 	}
 
 	for _, text := range []string{"n1,n2", "n{1..2},m", "m,n{1..2}", "10.0.0.{1..3}", "fd00::{1..3}"} {
@@ -111,7 +111,7 @@ func FuzzParse(f *testing.F) {
 
 		extended := hostlist.Extend(text)
 		if extended != nil && !slices.Equal(extended[:len(hosts)], hosts) {
-			t.Fatalf("Extend = %q, want prefix %q", extended, hosts)
+			t.Fatalf("extended host list = %q, want prefix %q", extended, hosts)
 		}
 	})
 }

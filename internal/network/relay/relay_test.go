@@ -102,7 +102,7 @@ func TestSlowLinkAddsLatency(t *testing.T) {
 	})
 }
 
-func TestLossyLinkStallsAndResets(t *testing.T) {
+func TestLossyLinkDelaysDataAndResetsConnections(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	n.SetRandom(func() float64 { return relay.ResetChance + relay.StallChance/2 })
@@ -127,7 +127,7 @@ func TestLossyLinkStallsAndResets(t *testing.T) {
 
 	other.Lossy(relay.Link{"n", relay.Clients})
 	if _, err := roundTrip(c, harness.WaitTimeout); err == nil {
-		t.Error("the connection was not reset")
+		t.Error("round trip succeeded on a lossy link that should have reset the connection")
 	}
 }
 
@@ -149,7 +149,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
-		t.Errorf("the delayed data did not arrive: %v", err)
+		t.Errorf("data sent during the partition did not arrive after it healed: %v", err)
 	}
 
 	n.Heal()
@@ -159,7 +159,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 	}
 }
 
-func TestDialledBlocksOnlyOutgoingConnections(t *testing.T) {
+func TestPartitionCanBlockOutgoingConnectionsOnly(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	c := dialEchoServer(t, n)
@@ -173,7 +173,7 @@ func TestDialledBlocksOnlyOutgoingConnections(t *testing.T) {
 	} {
 		heal := n.Sever(tc.link)
 		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != tc.blocked {
-			t.Errorf("with %v severed: round trip error = %v, want blocked = %t", tc.link, err, tc.blocked)
+			t.Errorf("with link %v cut, a round trip returned %v (should fail: %t)", tc.link, err, tc.blocked)
 		}
 
 		heal()
@@ -189,7 +189,7 @@ func TestDialledBlocksOnlyOutgoingConnections(t *testing.T) {
 }
 
 // Data sent while a node is isolated is never delivered.
-func TestIsolateLosesData(t *testing.T) {
+func TestDataForIsolatedNodeIsNeverDelivered(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	c := dialEchoServer(t, n)
@@ -205,16 +205,16 @@ func TestIsolateLosesData(t *testing.T) {
 	}
 	b, err := io.ReadAll(c)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("connection is still open after healing, want it reset")
+		t.Error("connection is still open after the node's isolation ended, want it reset")
 	}
 	if len(b) > 0 {
-		t.Errorf("received %q after healing, want no data", b)
+		t.Errorf("client received %q after the node's isolation ended, want no data", b)
 	}
 }
 
 // After Redirect, connections reach the new target, or are refused if there is none. Existing
 // connections are closed.
-func TestRedirectSwitchesTarget(t *testing.T) {
+func TestRelayCanBeRedirectedToAnotherServer(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	var listeners []net.Listener
@@ -268,7 +268,7 @@ func TestRedirectSwitchesTarget(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(first); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("a connection to the previous target is still open")
+		t.Error("a connection to the old server is still open after the relay was redirected")
 	}
 
 	n.Redirect(addr, "other", "")
@@ -279,7 +279,7 @@ func TestRedirectSwitchesTarget(t *testing.T) {
 
 // On a busy machine, a killed process can keep accepting connections for a while after its existing
 // ones close. The relay must hide this by refusing new connections before it closes the old ones.
-func TestRelayRefusesConnectionsToDyingNode(t *testing.T) {
+func TestRelayRefusesConnectionsWhileKilledNodeIsExiting(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -313,9 +313,9 @@ func TestRelayRefusesConnectionsToDyingNode(t *testing.T) {
 	}
 
 	if _, err := caller.Read(make([]byte, 1)); err == nil {
-		t.Fatal("got data from a dead node")
+		t.Fatal("client received data from a killed node, want a closed connection")
 	}
 	if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("after %d probes: dial error = %v, want ECONNREFUSED", checks.Load(), err)
+		t.Errorf("after the relay checked the killed node %d times, dialling it returned %v, want ECONNREFUSED", checks.Load(), err)
 	}
 }

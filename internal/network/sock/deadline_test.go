@@ -11,7 +11,7 @@ import (
 
 // Reads and writes time out at the most recently requested deadline, even if an earlier one is
 // still armed.
-func TestMostRecentDeadlineApplies(t *testing.T) {
+func TestNewDeadlineReplacesPreviousOne(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		deadlines []time.Duration // set in order, relative to the start time
@@ -43,10 +43,10 @@ func TestMostRecentDeadlineApplies(t *testing.T) {
 					}
 
 					if err := operation(conn); !errors.Is(err, os.ErrDeadlineExceeded) {
-						t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
+						t.Errorf("blocked I/O returned %v, want os.ErrDeadlineExceeded", err)
 					}
 					if took := time.Since(start); took != tc.want {
-						t.Errorf("timed out after %v, want %v", took, tc.want)
+						t.Errorf("blocked I/O timed out after %v, want %v", took, tc.want)
 					}
 				}
 			})
@@ -70,13 +70,13 @@ func TestRemovedDeadlineDoesNotFire(t *testing.T) {
 			_, _ = theirs.Write([]byte("x"))
 		}()
 		if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
-			t.Errorf("Read = %d, %v; want 1, nil", n, err)
+			t.Errorf("Read past a deadline that no longer applies = %d, %v; want 1, nil", n, err)
 		}
 	})
 }
 
 // Shortening the deadline must still work after a spurious timeout has rearmed it.
-func TestDeadlineCanBeShortenedAfterRearm(t *testing.T) {
+func TestDeadlineCanBeShortenedAfterBeingExtendedOrRemoved(t *testing.T) {
 	t.Parallel()
 	for name, later := range map[string]time.Duration{"extended": 10 * time.Second, "removed": 0} {
 		t.Run(name, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestDeadlineCanBeShortenedAfterRearm(t *testing.T) {
 					_, _ = theirs.Write([]byte("x"))
 				}()
 				if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
-					t.Fatalf("Read = %d, %v; want 1, nil", n, err)
+					t.Fatalf("Read past a deadline that no longer applies = %d, %v; want 1, nil", n, err)
 				}
 
 				if err := conn.SetReadDeadline(start.Add(3 * time.Second)); err != nil {
@@ -109,10 +109,10 @@ func TestDeadlineCanBeShortenedAfterRearm(t *testing.T) {
 				// Don't hang if the deadline never fires.
 				time.AfterFunc(time.Minute, func() { _ = theirs.Close() })
 				if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-					t.Errorf("error = %v, want os.ErrDeadlineExceeded", err)
+					t.Errorf("blocked I/O returned %v, want os.ErrDeadlineExceeded", err)
 				}
 				if took := time.Since(start); took != 3*time.Second {
-					t.Errorf("timed out after %v, want 3s", took)
+					t.Errorf("blocked I/O timed out after %v, want 3s", took)
 				}
 			})
 		})

@@ -7,7 +7,7 @@ import (
 
 // The race detector must see that a send happens before the matching receive, whether one or both
 // ends use this package.
-func TestSendHappensBeforeReceive(t *testing.T) {
+func TestRaceDetectorSeesThatSendHappensBeforeReceive(t *testing.T) {
 	t.Parallel()
 	for name, ends := range map[string]func(ours *Conn, theirs net.Conn) (from, to net.Conn){
 		"to net":   func(ours *Conn, theirs net.Conn) (from, to net.Conn) { return ours, theirs },
@@ -26,7 +26,7 @@ func TestSendHappensBeforeReceive(t *testing.T) {
 				t.Fatal(err)
 			}
 			if shared != 1 {
-				t.Errorf("shared = %d after the receive, want 1", shared)
+				t.Errorf("receiver saw %d in a variable that the sender had set to 1 before sending", shared)
 			}
 		})
 	}

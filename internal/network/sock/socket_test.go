@@ -71,7 +71,7 @@ func TestSocketTransfersLargeData(t *testing.T) {
 	}
 }
 
-func TestDeadlineAndCloseInterruptIO(t *testing.T) {
+func TestReadsAndWritesAreInterruptedByDeadlineOrClose(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		do   func(*Conn) error
@@ -109,7 +109,7 @@ func TestDeadlineAndCloseInterruptIO(t *testing.T) {
 	}
 }
 
-func TestIOFailsAfterReset(t *testing.T) {
+func TestReadAndWriteFailAfterPeerResetsConnection(t *testing.T) {
 	t.Parallel()
 	ours, theirs := connPair(t)
 	if err := theirs.(*net.TCPConn).SetLinger(0); err != nil {
@@ -118,9 +118,9 @@ func TestIOFailsAfterReset(t *testing.T) {
 	_ = theirs.Close()
 
 	if _, err := ours.Read(make([]byte, 1)); err == nil || err == io.EOF {
-		t.Errorf("Read error = %v, want a connection reset", err)
+		t.Errorf("Read after the peer reset the connection returned %v, want a reset error", err)
 	}
 	if n, err := ours.Write([]byte("x")); n != 0 || err == nil {
-		t.Errorf("Write = %d, %v; want 0 and an error", n, err)
+		t.Errorf("Write after the peer reset the connection = %d, %v; want 0 and an error", n, err)
 	}
 }

@@ -24,7 +24,7 @@ func TestVersionIsInTheChangelog(t *testing.T) {
 	}
 }
 
-func TestAppVersion(t *testing.T) {
+func TestAppVersionIsModuleVersionOrCommitHash(t *testing.T) {
 	t.Parallel()
 	commit := []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef"}}
 	for want, info := range map[string]*debug.BuildInfo{
@@ -34,7 +34,7 @@ func TestAppVersion(t *testing.T) {
 		"":             {Path: "github.com/dengine/dengine/cmd/dengine-node", Settings: commit},
 	} {
 		if got := appVersion(info); got != want {
-			t.Errorf("version = %q, want %q", got, want)
+			t.Errorf("application version = %q, want %q", got, want)
 		}
 	}
 }

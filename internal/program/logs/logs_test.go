@@ -19,7 +19,7 @@ import (
 
 // When a stalled reader resumes, it receives the most recent lines. Every earlier line is either
 // written or counted as dropped.
-func TestStalledReaderDoesNotBlockWriters(t *testing.T) {
+func TestLoggingDoesNotBlockWhenLogReaderStalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
@@ -43,21 +43,21 @@ func TestStalledReaderDoesNotBlockWriters(t *testing.T) {
 		}
 
 		if notices.Len() == 0 {
-			t.Fatal("dropped lines were not reported")
+			t.Fatal("the log queue did not report that it had dropped lines")
 		}
 		dropped := notices.All()[notices.Len()-1].ContextMap()["total"].(int64)
 		if written+dropped != lines {
-			t.Errorf("got %d written and %d dropped lines, want %d in total", written, dropped, lines)
+			t.Errorf("log queue wrote %d lines and dropped %d, want %d in total", written, dropped, lines)
 		}
 		if last != "9999" {
-			t.Errorf("last line = %q, want 9999", last)
+			t.Errorf("last log line after the reader resumed = %q, want 9999", last)
 		}
 	})
 }
 
 // A write error is reported to the same log that just failed, which must not cause an infinite
 // loop.
-func TestWriteErrorIsReportedWithoutLooping(t *testing.T) {
+func TestFailureToWriteLogIsReportedWithoutInfiniteLoop(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
@@ -71,12 +71,12 @@ func TestWriteErrorIsReportedWithoutLooping(t *testing.T) {
 		log.Info("lost")
 		synctest.Wait()
 		if notices.FilterFieldKey("total").Len() == 0 {
-			t.Error("dropped lines were not reported")
+			t.Error("the log queue did not report that it had dropped lines")
 		}
 	})
 }
 
-func TestSummariseCollapsesRepeatedMessages(t *testing.T) {
+func TestRepeatedLogMessagesAreSummarised(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		core, lines := observer.New(zap.DebugLevel)
@@ -99,7 +99,7 @@ func TestSummariseCollapsesRepeatedMessages(t *testing.T) {
 		wantCount := func(message string, omitted int) {
 			t.Helper()
 			if lines.FilterField(zap.String("message", message)).FilterField(zap.Int("omitted", omitted)).Len() != 1 {
-				t.Errorf("want exactly one summary saying that %q was omitted %d times", message, omitted)
+				t.Errorf("log does not have exactly one summary saying that %q was omitted %d times", message, omitted)
 			}
 		}
 		<-time.After(time.Minute + time.Second)

@@ -34,10 +34,10 @@ func TestValueAfterBooleanFlagIsRejected(t *testing.T) {
 	} {
 		_, err := settings.Hoist(strings.Fields(args), app)
 		if !wantError && err != nil {
-			t.Errorf("Hoist(%q): %v", args, err)
+			t.Errorf("valid command line %q was rejected: %v", args, err)
 		}
 		if want := "does not take a separate value"; wantError && !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("Hoist(%q) = %v, want an error containing %q", args, err, want)
+			t.Errorf("command line %q: error = %v, want an error containing %q", args, err, want)
 		}
 	}
 }

@@ -80,7 +80,7 @@ func writeConfig(t *testing.T, text string) string {
 	return path
 }
 
-func TestFlagsOverrideEnvironmentAndFile(t *testing.T) {
+func TestFlagsOverrideEnvironmentAndConfigFile(t *testing.T) {
 	f := writeConfig(t, "name = \"file\"\ncount = 2\nwait_time = \"2s\"\non = true\npeers = [\"f1\", {b = \"2\", a = 1}]\n")
 	env := map[string]string{"T_COUNT": "3", "T_WAIT_TIME": "3s", "T_SIZE": "3KiB"}
 
@@ -117,7 +117,7 @@ func TestFlagsOverrideEnvironmentAndFile(t *testing.T) {
 	}
 }
 
-func TestListsFromFileAndEnvironment(t *testing.T) {
+func TestListsCanBeSetInConfigFileOrEnvironment(t *testing.T) {
 	f := writeConfig(t, "peers = [\"f1\", {b = \"2\", a = 1}]\n")
 	c, _, err := load(t, nil, "--config", f)
 	if err != nil {
@@ -167,7 +167,7 @@ func TestErrorsIdentifyInvalidSetting(t *testing.T) {
 		}
 		for _, s := range c.wantErr {
 			if !strings.Contains(err.Error(), s) {
-				t.Errorf("error = %q, want it to contain %q", err, s)
+				t.Errorf("error for an invalid setting = %q, want it to contain %q", err, s)
 			}
 		}
 	}

@@ -47,7 +47,7 @@ lb    SECRET(l)   session
 -     -           read:public/            2028-12-31
 `
 
-func TestPermissionsAndExpiryAreEnforced(t *testing.T) {
+func TestTokenPermissionsAndExpiryAreEnforced(t *testing.T) {
 	t.Parallel()
 	now := start
 	tokens, _, err := openTokens(t, exampleTokens, func() time.Time { return now })
@@ -92,7 +92,7 @@ func TestPermissionsAndExpiryAreEnforced(t *testing.T) {
 
 	now = time.Date(2027, 12, 31, 23, 59, 59, 0, time.UTC)
 	if _, err := tokens.Find([]byte("Bearer s1")); err != nil {
-		t.Errorf("Find on the token's last day = %v, want nil", err)
+		t.Errorf("token was rejected on its last valid day: %v", err)
 	}
 
 	now = now.Add(time.Second)
@@ -109,7 +109,7 @@ func TestPermissionsAndExpiryAreEnforced(t *testing.T) {
 		t.Errorf("expired anonymous token: error = %v, want unauthorized", err)
 	}
 	if token, err := tokens.Find([]byte("Bearer s2")); err != nil {
-		t.Errorf("replacement token: %v", err)
+		t.Errorf("the token that replaces the expired one was rejected: %v", err)
 	} else if token.Name != "shop" {
 		t.Errorf("replacement token: name = %q, want shop", token.Name)
 	}
@@ -133,7 +133,7 @@ func TestEverythingIsAllowedWithoutTokensFile(t *testing.T) {
 
 	for _, perm := range []access.Permission{access.Read, access.Write, access.Admin, access.Session} {
 		if !token.Allows(perm, []byte("a")) {
-			t.Errorf("Allows(%s) = false, want true", perm)
+			t.Errorf("%s permission was denied although there is no tokens file", perm)
 		}
 	}
 }
@@ -164,15 +164,15 @@ func TestInvalidTokensFilesAreRejected(t *testing.T) {
 		_, _, err := openTokens(t, text, time.Now)
 		got := fmt.Sprint(err)
 		if !strings.Contains(got, "tokens: "+want) {
-			t.Errorf("file %q: error = %v, want it to contain %q", text, err, want)
+			t.Errorf("tokens file %q: error = %v, want it to contain %q", text, err, want)
 		}
 		if strings.Contains(got, "hunter2") {
-			t.Errorf("file %q: error leaks the secret: %v", text, err)
+			t.Errorf("tokens file %q: error leaks the secret: %v", text, err)
 		}
 	}
 }
 
-func TestReloadAppliesOnlyValidFiles(t *testing.T) {
+func TestTokensFileIsReloadedOnlyIfValid(t *testing.T) {
 	t.Parallel()
 	tokens, file, err := openTokens(t, "a SECRET(a) read:", time.Now)
 	if err != nil {
@@ -186,7 +186,7 @@ func TestReloadAppliesOnlyValidFiles(t *testing.T) {
 			t.Error("Reload of an invalid file succeeded, want an error")
 		}
 		if got := tokens.Hash(); got != hash {
-			t.Errorf("Hash after a failed reload = %s, want %s", got, hash)
+			t.Errorf("hash of the loaded tokens after a failed reload = %s, want %s", got, hash)
 		}
 	}
 	if _, err := tokens.Find([]byte("Bearer a")); err != nil {
@@ -198,14 +198,14 @@ func TestReloadAppliesOnlyValidFiles(t *testing.T) {
 		t.Fatalf("Reload of a valid file: %v", err)
 	}
 	if tokens.Hash() == hash {
-		t.Error("Hash did not change after a successful reload")
+		t.Error("hash of the loaded tokens did not change after a successful reload")
 	}
 	if _, err := tokens.Find([]byte("Bearer a")); err == nil {
 		t.Error("a removed token is still valid")
 	}
 }
 
-func TestNewReturnsMatchingLineAndSecret(t *testing.T) {
+func TestGeneratedSecretMatchesItsEntryInTokensFile(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
 	if err != nil {
@@ -218,7 +218,7 @@ func TestNewReturnsMatchingLineAndSecret(t *testing.T) {
 		t.Errorf("secret = %q, want prefix dng_", secret)
 	}
 	if strings.Contains(line, secret) {
-		t.Errorf("line %q contains the secret", line)
+		t.Errorf("tokens file entry %q contains the secret in plain text", line)
 	}
 
 	tokens, _, err := openTokens(t, line, time.Now)
@@ -238,7 +238,7 @@ func TestNewReturnsMatchingLineAndSecret(t *testing.T) {
 	}
 }
 
-func TestFindDoesNotAllocate(t *testing.T) {
+func TestTokenLookupDoesNotAllocate(t *testing.T) {
 	tokens, _, err := openTokens(t, exampleTokens, time.Now)
 	if err != nil {
 		t.Fatal(err)
@@ -251,11 +251,11 @@ func TestFindDoesNotAllocate(t *testing.T) {
 			t.Fatalf("Find: %v", err)
 		}
 		if !token.Allows(access.Read, key) {
-			t.Fatal("Allows(read, shop/a) = false, want true")
+			t.Fatal("token with read permission for shop/ was not allowed to read shop/a")
 		}
 	})
 	if allocs != 0 {
-		t.Errorf("got %v allocations per request, want 0", allocs)
+		t.Errorf("checking a token made %v allocations per request, want 0", allocs)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 // A persistent error is logged within 10s and then once a day. A transient error is not logged at
 // all.
-func TestWatchLogsPersistentErrorsDaily(t *testing.T) {
+func TestPersistentReloadErrorIsLoggedOncePerDay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -45,7 +45,7 @@ func TestWatchLogsPersistentErrorsDaily(t *testing.T) {
 			time.Sleep(c.wait)
 			synctest.Wait()
 			if got := logs.TakeAll(); len(got) != c.want {
-				t.Errorf("error %q lasting %v: logged %v, want %d lines", c.problem, c.wait, got, c.want)
+				t.Errorf("after reloads returned error %q for %v, the log gained %v, want %d lines", c.problem, c.wait, got, c.want)
 			}
 		}
 	})

@@ -38,7 +38,7 @@ func writeLines(t *testing.T, file string, lines ...string) {
 func tokenLine(name string) string { return fmt.Sprintf("%s sha256:%064x read:", name, name) }
 
 // Any combination of TLS and tokens that leaves a port unprotected must produce a warning.
-func TestUnprotectedPortsProduceWarnings(t *testing.T) {
+func TestPortWithoutTLSOrAuthenticationCausesWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
@@ -82,7 +82,7 @@ func TestUnprotectedPortsProduceWarnings(t *testing.T) {
 }
 
 // An unusable file is reported until it is fixed, even with --no-insecure-warning.
-func TestUnusableFileIsReportedUntilFixed(t *testing.T) {
+func TestInvalidTokensFileIsReportedUntilFixed(t *testing.T) {
 	t.Parallel()
 	settings := nodeSettings(t, ":1", tokenLine("a"))
 	settings.NoInsecureWarning = true
@@ -97,16 +97,16 @@ func TestUnusableFileIsReportedUntilFixed(t *testing.T) {
 
 		broken := text == "typo"
 		if got := strings.Contains(fmt.Sprint(s.Problems()), settings.Tokens); got != broken {
-			t.Errorf("reload %d: tokens file reported = %t, want %t; problems: %q", i+1, got, broken, s.Problems())
+			t.Errorf("after reload %d: tokens file reported as invalid = %t, want %t; problems: %q", i+1, got, broken, s.Problems())
 		}
 		if _, err := Check(settings); (err != nil) != broken {
-			t.Errorf("reload %d: Check = %v, want error: %t", i+1, err, broken)
+			t.Errorf("after reload %d: checking the settings returned %v (should fail: %t)", i+1, err, broken)
 		}
 	}
 }
 
 // A node accepts a balancer's proof only if the node's file contains the balancer's first token.
-func TestProofRequiresSharedToken(t *testing.T) {
+func TestNodeTrustsBalancerOnlyIfTheyShareAToken(t *testing.T) {
 	t.Parallel()
 	open := func(lines ...string) *Tokens {
 		tokens, err := Open(nodeSettings(t, "", lines...).Tokens, time.Now, zap.NewNop())
@@ -128,7 +128,7 @@ func TestProofRequiresSharedToken(t *testing.T) {
 		{nil, false},
 	} {
 		if proof := c.balancer.Proof(); node.IsProof([]byte(proof)) != c.want {
-			t.Errorf("IsProof(%q) = %t, want %t", proof, !c.want, c.want)
+			t.Errorf("balancer credential %q: accepted by the node = %t, want %t", proof, !c.want, c.want)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func connect(t *testing.T, client, server *tls.Config) (clientState, serverState
 }
 
 // Nodes and balancers authenticate each other by name, regardless of their addresses.
-func TestPeersAreAuthenticatedByName(t *testing.T) {
+func TestPeersAreAuthenticatedByNameInCertificate(t *testing.T) {
 	t.Parallel()
 	longName := strings.Repeat("N", 61) + "_.x"
 	dir := issue(t, "n1=10.0.0.1,n1.example.org", longName, "lb:lb=10.0.0.9")
@@ -163,10 +163,10 @@ func TestPeersAreAuthenticatedByName(t *testing.T) {
 
 			kind, names := certs.Identify(&state)
 			if kind != c.kind {
-				t.Errorf("client kind = %q, want %q", kind, c.kind)
+				t.Errorf("server identified the client as a %q, want %q", kind, c.kind)
 			}
 			if names.String() != c.name {
-				t.Errorf("client name = %q, want %q", names, c.name)
+				t.Errorf("client name seen by the server = %q, want %q", names, c.name)
 			}
 		})
 	}
@@ -251,7 +251,7 @@ func TestCARotationKeepsHostsConnected(t *testing.T) {
 			{n1.HostClient("10.0.0.2"), n2.Server()},
 		} {
 			if _, _, err := connect(t, pair[0], pair[1]); err != nil {
-				t.Errorf("connecting hosts that are one rotation step apart: %v", err)
+				t.Errorf("hosts at consecutive steps of a CA rotation could not connect: %v", err)
 			}
 		}
 
@@ -270,16 +270,16 @@ func TestCARotationKeepsHostsConnected(t *testing.T) {
 
 	renewed, added, replaced := authority(step(false)), authority(step(true)), authority(step(false))
 	if added != renewed {
-		t.Errorf("signer right after adding a CA = %x, want the old CA %x", added, renewed)
+		t.Errorf("right after a CA was added, the certificate is signed by %x, want the old CA %x", added, renewed)
 	}
 	if replaced == added {
-		t.Errorf("signer after the next renewal is still %x, want the new CA", replaced)
+		t.Errorf("after renewal, the certificate is still signed by the old CA %x, want the new CA", replaced)
 	}
 }
 
 // An expired certificate makes connections fail until it is renewed, but is never fatal to the
 // process.
-func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
+func TestConnectionsFailUntilExpiredCertificateIsRenewed(t *testing.T) {
 	t.Parallel()
 	dir, now := issue(t, "n1"), start
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
@@ -297,7 +297,7 @@ func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 		now = start.AddDate(0, 0, c.days)
 		_, _, err := connect(t, client, server)
 		checkError(t, fmt.Sprintf("connect after %d days", c.days), err, c.wantErr)
-		checkError(t, fmt.Sprintf("Expiring after %d days", c.days), n1.Expiring(), c.wantWarning)
+		checkError(t, fmt.Sprintf("expiry warning after %d days", c.days), n1.Expiring(), c.wantWarning)
 	}
 
 	open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
@@ -306,7 +306,7 @@ func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := connect(t, client, server); err != nil {
-		t.Errorf("connect after renewal: %v", err)
+		t.Errorf("connection failed after the certificate was renewed: %v", err)
 	}
 
 	registry := prometheus.NewPedanticRegistry()
@@ -324,7 +324,7 @@ func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 		t.Fatalf("Gather: %v", err)
 	}
 	if len(metrics) != 3 {
-		t.Fatalf("Gather = %v, want 3 metrics", metrics)
+		t.Fatalf("security metrics = %v, want 3 metrics", metrics)
 	}
 
 	metrics = metrics[1:]                          // skip the warning count
@@ -340,7 +340,7 @@ func TestExpiredCertificateFailsUntilRenewed(t *testing.T) {
 }
 
 // A node can still start if its CA expires long before its own certificate does.
-func TestOpenToleratesExpiredCA(t *testing.T) {
+func TestCertificatesLoadEvenIfCAHasExpired(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1")
 	ca, err := tls.LoadX509KeyPair(dir+"/ca.crt", dir+"/ca.key")
@@ -356,12 +356,12 @@ func TestOpenToleratesExpiredCA(t *testing.T) {
 	writeFile(t, dir+"/n1/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
-	checkError(t, "Expiring", n1.Expiring(), "ca.crt is valid until 2026-12-24T13:00:00Z")
+	checkError(t, "expiry warning", n1.Expiring(), "ca.crt is valid until 2026-12-24T13:00:00Z")
 }
 
 // In a volume managed by Kubernetes, a key with loose permissions is accepted with a warning that
 // explains how to tighten them.
-func TestReadableKeyInKubernetesSecretOnlyWarns(t *testing.T) {
+func TestWorldReadableKeyIsAcceptedWithWarningInKubernetes(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
 	for name, kind := range map[string]certs.Kind{"n1": certs.Node, "lb": certs.Balancer} {
@@ -380,18 +380,18 @@ func TestReadableKeyInKubernetesSecretOnlyWarns(t *testing.T) {
 	}
 }
 
-func TestExplainPermission(t *testing.T) {
+func TestPermissionErrorSuggestsKubernetesFSGroup(t *testing.T) {
 	t.Parallel()
 	if err := certs.ExplainPermission(os.ErrPermission); !strings.Contains(err.Error(), "fsGroup") {
-		t.Errorf("error = %v, want it to mention fsGroup", err)
+		t.Errorf("ExplainPermission(ErrPermission) = %v, want it to mention fsGroup", err)
 	}
 	if err := certs.ExplainPermission(os.ErrNotExist); err != os.ErrNotExist {
-		t.Errorf("error = %v, want it unchanged", err)
+		t.Errorf("ExplainPermission(ErrNotExist) = %v, want the error unchanged", err)
 	}
 }
 
 // Each error must identify the file and suggest a fix.
-func TestOpenRejectsUnusableFiles(t *testing.T) {
+func TestUnusableCertificatesAndKeysAreRejected(t *testing.T) {
 	t.Parallel()
 	otherCA := issue(t, "n1") + "/ca.crt"
 
@@ -486,7 +486,7 @@ func TestParseHost(t *testing.T) {
 }
 
 // Keys are only readable by their owner, and the CA's key is not copied to any host.
-func TestKeysArePrivate(t *testing.T) {
+func TestPrivateKeysAreReadableOnlyByOwner(t *testing.T) {
 	t.Parallel()
 	keys := 0
 	err := filepath.WalkDir(issue(t, "n1", "lb:lb"), func(path string, d fs.DirEntry, err error) error {
@@ -505,6 +505,6 @@ func TestKeysArePrivate(t *testing.T) {
 	}
 
 	if keys != 3 {
-		t.Errorf("found %d key files, want 3", keys)
+		t.Errorf("found %d key files, want 3 (CA, node and balancer)", keys)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestModesNegotiateTLSOrPlaintext(t *testing.T) {
+func TestClientAndServerNegotiateTLSOrPlaintext(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n1, _ := certs.ParseHost("n1")
@@ -79,7 +79,7 @@ func TestModesNegotiateTLSOrPlaintext(t *testing.T) {
 			}
 
 			if got != c.want {
-				t.Errorf("connection = %q (dial error: %v), want %q", got, err, c.want)
+				t.Errorf("result of TLS negotiation = %q (dial error: %v), want %q", got, err, c.want)
 			}
 		})
 	}
@@ -90,7 +90,7 @@ func TestModesNegotiateTLSOrPlaintext(t *testing.T) {
 		}
 	}
 	if m, err := certs.Mode("").Resolve("x"); m != certs.On || err != nil {
-		t.Errorf("default mode with certificates = %q, %v, want on, nil", m, err)
+		t.Errorf("default TLS mode with certificates = %q, %v; want \"on\", nil", m, err)
 	}
 }
 

@@ -82,7 +82,7 @@ func dialEcho(t *testing.T, client, server *tls.Config) (works func() bool) {
 }
 
 // Removing a CA from ca.crt closes the connections that depended on it and leaves the others open.
-func TestRemovingCAClosesItsConnections(t *testing.T) {
+func TestRemovingCAClosesConnectionsThatReliedOnIt(t *testing.T) {
 	t.Parallel()
 	good, stolen := issue(t, "n1", "n2"), issue(t, "n3")
 	goodCA := readFile(t, good+"/ca.crt")
@@ -133,7 +133,7 @@ func TestRemovingCAClosesItsConnections(t *testing.T) {
 		}
 	}
 	if _, _, err := connect(t, resuming, port); err == nil {
-		t.Error("the attacker's session ticket is still accepted")
+		t.Error("the attacker's TLS session ticket is still accepted after its CA was removed")
 	}
 }
 
@@ -156,7 +156,7 @@ func TestFailedReloadKeepsOldCertificates(t *testing.T) {
 		corrupt(dir)
 		checkError(t, "Reload", n1.Reload(), want)
 		if _, _, err := connect(t, n2.Client(certs.Node, "n1"), n1.Server()); err != nil {
-			t.Errorf("connect after Reload failed with %q: %v", want, err)
+			t.Errorf("old certificate stopped working after a failed reload (%q): %v", want, err)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestReloadSkipsExpiredPublicCertificate(t *testing.T) {
 		t.Errorf("connect to the public port: %v", err)
 	}
 	if !slices.Equal(lb.Authorities(), readFile(t, dir+"/ca.crt")) {
-		t.Error("the new ca.crt was not loaded")
+		t.Error("an expired public.crt prevented the new ca.crt from being loaded")
 	}
 }
 
@@ -213,7 +213,7 @@ func sign(t *testing.T, name string, days int, signer *tls.Certificate) (*tls.Ce
 
 // The warning refers to the first certificate in the chain to expire, no matter which file it is
 // in.
-func TestEarliestExpiryInChainIsReported(t *testing.T) {
+func TestEarliestExpiryInCertificateChainIsReported(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		first                 string
@@ -240,7 +240,7 @@ func TestEarliestExpiryInChainIsReported(t *testing.T) {
 		writeFile(t, dir+"/node.key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
 
 		want := `node.crt is valid until 2026-12-29T12:00:00Z, when the certificate "CN=` + c.first
-		checkError(t, fmt.Sprintf("Expiring with %+v", c), open(t, dir, certs.Node, fixedClock).Expiring(), want)
+		checkError(t, fmt.Sprintf("expiry warning with %+v", c), open(t, dir, certs.Node, fixedClock).Expiring(), want)
 	}
 }
 
@@ -265,7 +265,7 @@ func TestNodesCanShareCertificate(t *testing.T) {
 
 		kind, names := certs.Identify(&state)
 		if kind != certs.Node {
-			t.Errorf("%s: client kind = %q, want %q", host, kind, certs.Node)
+			t.Errorf("%s: server identified the client as a %q, want %q", host, kind, certs.Node)
 		}
 		for name, want := range map[string]bool{"n1": true, "n3": includesN3} {
 			if got := names.Contains(name); got != want {

@@ -13,7 +13,7 @@ import (
 )
 
 // A key's mode is not enforced on a read-only volume, where it cannot be changed.
-func TestKeyModeIsNotEnforcedOnReadOnlyVolume(t *testing.T) {
+func TestWorldReadableKeyIsAcceptedOnReadOnlyVolume(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(issue(t, "n1"), "n1")
 	if err := os.Chmod(dir+"/node.key", 0o644); err != nil {
@@ -38,7 +38,7 @@ func TestKeyModeIsNotEnforcedOnReadOnlyVolume(t *testing.T) {
 		harness.Skip(t, "mounting requires root")
 	}
 	if err != nil {
-		t.Errorf("Open with a world-readable key: %v", err)
+		t.Errorf("world-readable key on a read-only volume was rejected: %v", err)
 	}
 }
 
