@@ -125,7 +125,7 @@ func TestBackupIsConsistentDuringWrites(t *testing.T) {
 		for w := range writers {
 			first, second := parseCounter(t, jsonBackup, "first", w), parseCounter(t, jsonBackup, "second", w)
 			if second < minAcked[w] {
-				t.Errorf("writer %d: counter in backup = %d, want at least %d, which was acknowledged", w, second, minAcked[w])
+				t.Errorf("writer %d: counter in the backup = %d, want at least the acknowledged value %d", w, second, minAcked[w])
 			}
 			if first != second && first != second+1 {
 				t.Errorf("writer %d: backup is inconsistent: first counter = %d, want %d or %d", w, first, second, second+1)
@@ -156,7 +156,7 @@ func parseCounter(t *testing.T, jsonBackup, key string, writer int) int {
 
 // Without a quorum, a backup only succeeds if the caller accepts stale data. It must cover the
 // whole log, even though a restarted node doesn't know which entries are committed.
-func TestStaleBackupWorksWithoutQuorum(t *testing.T) {
+func TestBackupWorksWithoutQuorumIfStaleDataIsAllowed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
 	c.Put(c.Leader(), "a", "survives")
@@ -166,7 +166,7 @@ func TestStaleBackupWorksWithoutQuorum(t *testing.T) {
 
 	node := admin.NewClient(c.Configs[0].DataDir, nil)
 	if _, err := node.Backup(t.Context(), false); err == nil || !strings.Contains(err.Error(), "--stale") {
-		t.Errorf("ordinary backup: error = %v, want one that suggests --stale", err)
+		t.Errorf("backup without a quorum: error = %v, want one that suggests --stale", err)
 	}
 
 	var text bytes.Buffer
@@ -180,7 +180,7 @@ func TestStaleBackupWorksWithoutQuorum(t *testing.T) {
 		return err
 	})
 	if !strings.Contains(text.String(), `{"key":"a","value":"survives"`) {
-		t.Errorf("stale backup = %s, want it to contain the key", &text)
+		t.Errorf("backup taken with --stale = %s, want it to contain the key written earlier", &text)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestNewClusterDoesNotReuseETags(t *testing.T) {
 	}
 
 	if etags[0] == etags[1] {
-		t.Errorf("both clusters gave their first write ETag %s, want different ETags", etags[0])
+		t.Errorf("the first writes in two separate clusters both have ETag %s, want different ETags", etags[0])
 	}
 }
 
@@ -300,7 +300,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 	wantRejected("unrelated JSON", []byte(`{"name":"a"}`))
 
 	if _, err := recovery.Restore(cfg, bytes.NewReader(jsonBackup), clustertest.QuietLogger(t)); err != nil {
-		t.Errorf("restore a valid backup after the rejected ones: %v", err)
+		t.Errorf("restoring a valid backup after several corrupt ones failed: %v", err)
 	}
 
 	_, err := recovery.Restore(cfg, bytes.NewReader(valid), clustertest.QuietLogger(t))

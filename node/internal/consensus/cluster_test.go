@@ -99,7 +99,7 @@ func (c *cluster) waitForMember(i int, voter bool) {
 				found = found || m.ID == c.Configs[i].ID && m.Voter == voter
 			}
 			if !found {
-				return fmt.Errorf("not in %s's member list with that status", c.Configs[j].ID)
+				return fmt.Errorf("%s does not list the node with the expected voting status", c.Configs[j].ID)
 			}
 			if r := c.Role(i, ""); !r.Ready {
 				return fmt.Errorf("not ready: %+v", r)

@@ -9,7 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestConfigDefaultsAndValidation(t *testing.T) {
+func TestConfigFillsInDefaultsAndRejectsInvalidValues(t *testing.T) {
 	t.Parallel()
 	good := DefaultConfig()
 	good.ID, good.DataDir = "n1", "d"

@@ -64,7 +64,7 @@ func otherStore(s consensus.LogStore) consensus.LogStore {
 
 // If no log store is configured, an existing data directory keeps its current store and a new one
 // uses the default.
-func TestDirectoryKeepsItsLogStore(t *testing.T) {
+func TestExistingDataDirKeepsItsStorageEngine(t *testing.T) {
 	t.Parallel()
 	original := otherStore(consensus.DefaultLogStore)
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = original })
@@ -154,7 +154,7 @@ func TestNodeStopsWhenFilesDisappear(t *testing.T) {
 
 // Every file in the data directory must be readable only by its owner, including the ones created
 // by raft and the log stores.
-func TestDataFilesAreOwnerOnly(t *testing.T) {
+func TestOnlyOwnerCanAccessDataFiles(t *testing.T) {
 	t.Parallel()
 	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
 		t.Run(string(store), func(t *testing.T) {
@@ -236,7 +236,7 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 // If a file is truncated or has a flipped bit, the node must either start with all its keys intact,
 // or fail with an error that identifies the file and explains how to recover. This test targets the
 // snapshot and identity files. Log corruption is covered in package storage.
-func TestCorruptFileIsDetectedOrHarmless(t *testing.T) {
+func TestNodeReportsCorruptFileOrStartsWithDataIntact(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("starts a node about a hundred times in a row, which gives the race detector nothing new to check")
@@ -276,7 +276,7 @@ func TestCorruptFileIsDetectedOrHarmless(t *testing.T) {
 				c.Nodes[0], c.Servers[0] = s.Node, s
 				c.Leader()
 				if got := c.Do("GET", c.API(0, "/kv?limit=1000"), "").Body; got != want {
-					t.Errorf("start with corrupt %s (%s): keys = %s, want %s", name, corruption, got, want)
+					t.Errorf("after starting with corrupt file %s (%s): stored keys = %s, want %s", name, corruption, got, want)
 				}
 				c.Stop(0)
 			}

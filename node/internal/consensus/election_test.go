@@ -51,7 +51,7 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 
 // A support request may arrive after its sender has already won the election. It must not be taken
 // as a sign that the new leader has stepped down.
-func TestStaleSupportRequestDoesNotTriggerElection(t *testing.T) {
+func TestFollowerRejectsElectionProposalFromOldTerm(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
@@ -59,24 +59,24 @@ func TestStaleSupportRequestDoesNotTriggerElection(t *testing.T) {
 
 	supports, err := follower.RequestSupport(c.Configs[l].ID, follower.Term()-1)
 	if err != nil {
-		t.Fatalf("request sent before the election: %v", err)
+		t.Fatalf("election proposal from the previous term failed: %v", err)
 	}
 	if supports {
-		t.Error("request sent before the election: supports = true, want false")
+		t.Error("follower accepted its leader's election proposal from the previous term, want it rejected")
 	}
 
 	supports, err = follower.RequestSupport(c.Configs[l].ID, follower.Term())
 	if err != nil {
-		t.Fatalf("request sent after the election: %v", err)
+		t.Fatalf("election proposal from the current term failed: %v", err)
 	}
 	if !supports {
-		t.Error("request sent after the election: supports = false, want true")
+		t.Error("follower rejected its leader's election proposal from the current term, want it accepted")
 	}
 }
 
 // raft accepts any TimeoutNow unconditionally, so a node must only send itself one if its leader
 // and term haven't changed since the voters agreed to an election.
-func TestCallElectionRequiresMatchingLeaderAndTerm(t *testing.T) {
+func TestElectionIsNotCalledIfLeaderOrTermHasChanged(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
@@ -108,7 +108,7 @@ func TestCallElectionRequiresMatchingLeaderAndTerm(t *testing.T) {
 	})
 	harness.Eventually(t, "the follower to win the election", func() error {
 		if r := c.Nodes[f].Group.Report(); !r.Primary || r.Term != term+1 {
-			return fmt.Errorf("report: %+v", r)
+			return fmt.Errorf("node's health report: %+v", r)
 		}
 		return nil
 	})
@@ -116,7 +116,7 @@ func TestCallElectionRequiresMatchingLeaderAndTerm(t *testing.T) {
 
 // raft blocks on its observer, so its state cannot change between our final check and the moment it
 // accepts a TimeoutNow.
-func TestRaftStateIsFrozenDuringCallElection(t *testing.T) {
+func TestBlockingRaftObserverFreezesRoleAndTerm(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
@@ -135,7 +135,7 @@ func TestRaftStateIsFrozenDuringCallElection(t *testing.T) {
 	release()
 	harness.Eventually(t, "an election", func() error {
 		if r := c.Nodes[f].Group.Report(); r.Term == term { // any node may win
-			return fmt.Errorf("report: %+v", r)
+			return fmt.Errorf("node's health report: %+v", r)
 		}
 		return nil
 	})
@@ -143,7 +143,7 @@ func TestRaftStateIsFrozenDuringCallElection(t *testing.T) {
 
 // If a TimeoutNow does reach a leader, it triggers an election but must not lose any acknowledged
 // writes.
-func TestTimeoutNowOnLeaderPreservesWrites(t *testing.T) {
+func TestSendingTimeoutNowToLeaderLosesNoWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
@@ -157,7 +157,7 @@ func TestTimeoutNowOnLeaderPreservesWrites(t *testing.T) {
 	}
 	harness.Eventually(t, "a leader in a newer term", func() error {
 		if r := c.Nodes[c.Leader()].Group.Report(); r.Term <= term {
-			return fmt.Errorf("report: %+v", r)
+			return fmt.Errorf("node's health report: %+v", r)
 		}
 		return nil
 	})

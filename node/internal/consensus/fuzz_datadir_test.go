@@ -35,17 +35,20 @@ func FuzzDataDirectory(f *testing.F) {
 		first, err := reopen(dir)
 		if err != nil {
 			if !strings.Contains(err.Error(), dir) {
-				t.Errorf("files %q and %q: error = %v, want it to mention the directory", identity, incarnations, err)
+				t.Errorf("data directory with identity %q and restart history %q: error = %v, want it to mention the directory",
+					identity, incarnations, err)
 			}
 			return
 		}
 
 		second, err := reopen(dir)
 		if err != nil {
-			t.Fatalf("files %q and %q: first open succeeded but second failed: %v", identity, incarnations, err)
+			t.Fatalf("data directory with identity %q and restart history %q: first open succeeded but second failed: %v",
+				identity, incarnations, err)
 		}
 		if !bytes.Equal(first, second) {
-			t.Errorf("files %q and %q: contents after reopening = %s, want %s", identity, incarnations, second, first)
+			t.Errorf("data directory with identity %q and restart history %q: contents after reopening = %s, want %s",
+				identity, incarnations, second, first)
 		}
 	})
 }

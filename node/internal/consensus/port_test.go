@@ -223,7 +223,7 @@ func TestRaftPortEnforcesDocumentedPermissions(t *testing.T) {
 			}
 			want := strings.TrimSpace(cells[i]) == "yes"
 			if err := sender.Send(t, leader.Group, message); (err == nil) != want {
-				t.Errorf("message %q from the sender in column %d: error = %v, want accepted = %t", message, i+1, err, want)
+				t.Errorf("sending %q as the peer in column %d of the permissions table: error = %v, want accepted = %t", message, i+1, err, want)
 			}
 		}
 	}
@@ -263,11 +263,11 @@ func TestRemovedNodeCannotImpersonateOthers(t *testing.T) {
 		"a member's full identity": c.Nodes[member].Group.AsFakePeer(),
 	} {
 		if err := c.listen(fake, l).Send(t, c.Nodes[l].Group, "change"); err == nil {
-			t.Errorf("membership change from an impostor using %s was accepted, want an error", name)
+			t.Errorf("the leader accepted a membership change from an impostor using %s, want an error", name)
 		}
 	}
 	if err := c.listen(renamed, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
-		t.Error("follower accepted a Raft stream from an unknown id and name, want an error")
+		t.Error("follower accepted a Raft connection from a node with an unknown ID and name, want an error")
 	}
 
 	// A freshly restarted node has no leader and has not applied the removal yet.
@@ -276,7 +276,7 @@ func TestRemovedNodeCannotImpersonateOthers(t *testing.T) {
 	c.Start(member)
 	removedPeer.ID = "new"
 	if err := c.listen(removedPeer, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
-		t.Error("leaderless node accepted a Raft stream from the removed name, want an error")
+		t.Error("leaderless node accepted a Raft connection from a removed node that changed its ID, want an error")
 	}
 }
 
@@ -291,7 +291,7 @@ func TestMemberAddressesCannotBeForged(t *testing.T) {
 		impostor := c.Nodes[victim].Group.AsFakePeer()
 		impostor.Address = strings.Replace(impostor.Address, c.Member(victim).HTTP, "127.0.0.1:1", 1)
 		if err := impostor.Send(t, c.Nodes[l].Group, "join"); err == nil {
-			t.Error("join request with addresses that the member does not advertise was accepted, want an error")
+			t.Error("the leader accepted a join request with forged addresses, want an error")
 		}
 		if err := c.listen(impostor, l).Send(t, c.Nodes[l].Group, "join"); err != nil { // the leader verifies this asynchronously
 			t.Fatal(err)
@@ -305,7 +305,7 @@ func TestMemberAddressesCannotBeForged(t *testing.T) {
 
 // A node must be able to vote for a member that joined while it was offline, even if none of the
 // nodes it knows can vouch for that member.
-func TestNodeAcceptsMemberAddedWhileOffline(t *testing.T) {
+func TestNodeAcceptsMemberThatJoinedInItsAbsence(t *testing.T) {
 	t.Parallel()
 	const first, removed, offline, joined = 0, 1, 2, 3
 	c := newCluster(t, 4)

@@ -64,7 +64,7 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 	// reveal the new leader and could arrive first.
 	harness.Eventually(t, "delayed responses on both connections", func() error {
 		if n := relays.Held(responseLink(a, b)); n < 2 {
-			return fmt.Errorf("only %d held", n)
+			return fmt.Errorf("only %d connections have a delayed response", n)
 		}
 		return nil
 	})
@@ -140,7 +140,7 @@ func TestReadsStayLinearizableWhenLeaderAppliesLate(t *testing.T) {
 			read := c.GetAsync(reader, "k", clustertest.Linearizable)
 			if injectBug {
 				if got := <-read; got.Value != "old" {
-					t.Errorf("read using the applied index = %+v, want a stale value; this test cannot detect the bug", got)
+					t.Errorf("with the bug deliberately injected, read = %+v, want a stale value to prove that the test detects it", got)
 				}
 				return
 			}

@@ -37,7 +37,7 @@ func (c *cluster) restoreOn(i int, saved []byte) error {
 }
 
 // A running node only restores a backup if all the nodes are empty.
-func TestOnlineRestoreRequiresEmptyCluster(t *testing.T) {
+func TestRunningNodeRestoresBackupOnlyIfClusterIsEmpty(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms)
 	c.Put(c.Leader(), "a", "saved")
@@ -73,13 +73,13 @@ func TestOnlineRestoreRequiresEmptyCluster(t *testing.T) {
 		t.Errorf(`read after restore = %+v, want "saved"`, got)
 	}
 	if after := c.Nodes[1].Group.Report().After; len(after) != 1 {
-		t.Errorf("predecessors = %q, want exactly one (the old cluster)", after)
+		t.Errorf("the restored cluster says that it replaces clusters %q, want only the original one", after)
 	}
 }
 
 // A single-node cluster also rejects a restore if it has data. State left behind by an interrupted
 // restore is discarded.
-func TestSingleNodeRejectsOverwriteAndDiscardsPartialRestore(t *testing.T) {
+func TestRestoreNeverOverwritesDataOrLeavesPartialData(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "saved")
@@ -113,7 +113,7 @@ func TestSingleNodeRejectsOverwriteAndDiscardsPartialRestore(t *testing.T) {
 
 // Restore must detect running members even when TLS is enabled and the restored node is not an
 // initial member.
-func TestRestoreDetectsRunningMembersOverTLS(t *testing.T) {
+func TestRestoreFailsWhileTLSClusterIsRunning(t *testing.T) {
 	t.Parallel()
 	_, configure := issueCertificates(t)
 	c := startCluster(t, 4, threeInitialMembers, clustertest.Timeouts10s, configure)

@@ -16,7 +16,7 @@ import (
 )
 
 // Closing a single-node cluster waits for in-flight writes to complete.
-func TestSingleNodeCloseWaitsForInFlightWrites(t *testing.T) {
+func TestClosingTheOnlyNodeWaitsForInFlightWrites(t *testing.T) {
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	n := c.Nodes[0]
 	c.Nodes[0] = nil
@@ -39,7 +39,7 @@ func TestSingleNodeCloseWaitsForInFlightWrites(t *testing.T) {
 	}
 	harness.Eventually(t, "500 writes", func() error {
 		if n := written.Load(); n < 500 {
-			return fmt.Errorf("only %d completed", n)
+			return fmt.Errorf("only %d writes completed", n)
 		}
 		return nil
 	})
@@ -56,7 +56,7 @@ func TestSingleNodeCloseWaitsForInFlightWrites(t *testing.T) {
 
 // Close can be called at any point during Start, and must not leave anything running in the data
 // directory.
-func TestCloseDuringStartStopsRaft(t *testing.T) {
+func TestClosingNodeDuringStartupStopsRaft(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "v")

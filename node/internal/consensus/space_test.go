@@ -115,7 +115,7 @@ func startOnSmallDisk(t *testing.T, store consensus.LogStore, mib int) (
 }
 
 // With the default settings, a disk that is a few times larger than the state never fills up.
-func TestSmallDiskDoesNotFillUp(t *testing.T) {
+func TestRepeatedOverwritesDoNotFillSmallDisk(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("writes a lot of data, which is ten times slower with the race detector")
@@ -197,12 +197,13 @@ func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 			t.Errorf("write while a follower is low on space: %v", err)
 		}
 		if after := c.Nodes[small].Group.LastIndex(); after != before {
-			t.Errorf("leader n%d: n%d's log grew from %d to %d during the snapshot, want no growth", leader+1, small+1, before, after)
+			t.Errorf("with n%d as leader, n%d's log grew from index %d to %d while its snapshot needed the disk space, want no growth",
+				leader+1, small+1, before, after)
 		}
 
 		release()
 		if err := write(leader); err != nil {
-			t.Errorf("leader n%d: write after the snapshot finished: %v", leader+1, err)
+			t.Errorf("with n%d as leader, a write failed even though the snapshot had finished: %v", leader+1, err)
 		}
 		c.WaitForSameState()
 	}
@@ -213,7 +214,7 @@ func (c *cluster) waitForQuota(i int, want uint64) {
 	c.T.Helper()
 	harness.Eventually(c.T, "the quota to take effect", func() error {
 		if got := c.Nodes[i].Status().Data.Quota; got != want {
-			return fmt.Errorf("quota = %d, want %d", got, want)
+			return fmt.Errorf("node's data quota = %d, want %d", got, want)
 		}
 		return nil
 	})
@@ -222,7 +223,7 @@ func (c *cluster) waitForQuota(i int, want uint64) {
 // A backup can be restored even if it exceeds the quota. The cluster then rejects new data until
 // something is deleted. The rejection must be definite, so that the balancer doesn't consider the
 // write in doubt.
-func TestClusterRestoredOverQuotaRejectsNewData(t *testing.T) {
+func TestClusterRejectsNewDataIfRestoreExceededQuota(t *testing.T) {
 	t.Parallel()
 	backup := fmt.Appendf(nil, `{"key":"large","value":%q}`, strings.Repeat("v", 2000))
 	c := restoreCluster(t, 1, backup, func(cfg *engine.Config) { cfg.MaxDataBytes = 1000 })

@@ -13,7 +13,7 @@ import (
 
 // Simulate a node that was killed after installing a snapshot but before clearing its log. The
 // entries past the snapshot's index were never committed, so recovery must not replay them.
-func TestRecoveryIgnoresLogReplacedBySnapshot(t *testing.T) {
+func TestDisasterRecoveryIgnoresLogSupersededBySnapshot(t *testing.T) {
 	t.Parallel()
 	const staleTerm, lastStaleIndex = 1, 5
 	const snapshotTerm, snapshotIndex = 2, 3

@@ -15,7 +15,7 @@ func (c *cluster) buildBacklog(host int, d time.Duration) {
 	time.Sleep(heartbeatTimeout)
 }
 
-func TestFollowerWithApplyBacklogRanksLast(t *testing.T) {
+func TestElectionAvoidsFollowerWithUnappliedEntries(t *testing.T) {
 	t.Parallel()
 	for name, depose := range map[string]func(c *cluster, leader int){
 		"crash":     func(c *cluster, leader int) { c.kill(leader) },
@@ -40,7 +40,7 @@ func TestFollowerWithApplyBacklogRanksLast(t *testing.T) {
 	}
 }
 
-func TestFollowerRegainsRankAfterApplyingBacklog(t *testing.T) {
+func TestFollowerCanWinElectionAfterApplyingItsBacklog(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader, term := c.leader(), c.term()
@@ -56,7 +56,7 @@ func TestFollowerRegainsRankAfterApplyingBacklog(t *testing.T) {
 }
 
 // The follower's rank must not improve halfway through the poll, whenever its backlog clears.
-func TestBacklogClearingDuringElectionDoesNotSplitVote(t *testing.T) {
+func TestVoteIsNotSplitIfFollowerCatchesUpMidElection(t *testing.T) {
 	t.Parallel()
 	for remaining := time.Duration(0); remaining < 900*ms; remaining += 50 * ms {
 		run(t, remaining.String(), options{net: conditions{roundTrip: 100 * ms}}, func(c *cluster) {

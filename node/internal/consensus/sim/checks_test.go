@@ -22,13 +22,13 @@ func wantViolation(t *testing.T, want invariant, steps func(*invariants)) {
 		t.Fatalf("no violation was reported, want a violation of %q", want)
 	}
 	if !strings.Contains(reports[0], string(want)) {
-		t.Errorf("first report = %q, want a violation of %q", reports[0], want)
+		t.Errorf("first violation reported = %q, want a violation of %q", reports[0], want)
 	}
 }
 
 // Each case starts with three voters that have applied their initial configuration, and then makes
 // one of them misbehave.
-func TestLedgerDetectsViolations(t *testing.T) {
+func TestSimulatorDetectsRaftSafetyViolations(t *testing.T) {
 	t.Parallel()
 	voters := func(index uint64, ids ...raft.ServerID) []*raft.Log {
 		var c raft.Configuration
@@ -104,7 +104,7 @@ func TestLedgerDetectsViolations(t *testing.T) {
 }
 
 // Each case executes a put and then reports something that is inconsistent with it.
-func TestModelDetectsViolations(t *testing.T) {
+func TestSimulatorDetectsIncorrectReadsAndWrites(t *testing.T) {
 	t.Parallel()
 	returns := func(err error) func() (engine.Result, error) {
 		return func() (engine.Result, error) { return engine.Result{}, err }

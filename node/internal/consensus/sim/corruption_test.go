@@ -118,7 +118,7 @@ func TestNodeStartsIfSnapshotCoversCorruptEntry(t *testing.T) {
 		c.must(c.node(0).Err())
 		c.wantValue(0, "a", "marked value")
 		if first := c.node(0).Status().Log.First; first != corruptIndex+1 {
-			c.t.Errorf("first log index = %d, want %d", first, corruptIndex+1)
+			c.t.Errorf("first log index after the restart = %d, want %d (just past the corrupt entry)", first, corruptIndex+1)
 		}
 	})
 }

@@ -33,14 +33,14 @@ func (c *cluster) killLeader() {
 	c.mustWrite(failoverLimit, "after the kill")
 
 	if got := c.term(); got != term+1 {
-		c.t.Errorf("term = %d, want %d", got, term+1)
+		c.t.Errorf("term after the leader crashed = %d, want %d (one election)", got, term+1)
 	}
 	if got := c.counter("dengine_node_crash_elections_total", c.running()...); got != 1 {
 		c.t.Errorf("the crash triggered %d elections, want 1", got)
 	}
 }
 
-func TestCrashIsDetected(t *testing.T) {
+func TestLeaderCrashTriggersExactlyOneElection(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
 		run(t, fmt.Sprint("nodes=", nodes), options{nodes: nodes}, func(c *cluster) { c.killLeader() })
@@ -60,7 +60,7 @@ func TestConnectionResetIsNotTreatedAsCrash(t *testing.T) {
 		time.Sleep(maxRaftTimeout)
 
 		if c.gauge(follower, "dengine_node_liveness_connected") != 1 {
-			c.t.Error("the follower has no liveness connection to its leader")
+			c.t.Error("the follower did not reopen its crash-detection connection to the leader after a reset")
 		}
 		c.checkLeader(leader, term)
 		c.checkNoSuspicion(c.running()...)
@@ -88,7 +88,7 @@ func TestPacketLossIsNotTreatedAsCrash(t *testing.T) {
 
 // Followers whose connections are refused must not suspect a crash as long as appends keep
 // arriving.
-func TestLeaderIsNotSuspectedWhileAppendsArrive(t *testing.T) {
+func TestLeaderIsNotPresumedDeadWhileItsAppendsArrive(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct{ nodes, refused int }{{3, 1}, {5, 4}} {
 		run(t, fmt.Sprintf("nodes=%d,refused=%d", tc.nodes, tc.refused), options{nodes: tc.nodes}, func(c *cluster) {
@@ -123,14 +123,14 @@ func TestSingleFollowerCannotDeposeLeader(t *testing.T) {
 		time.Sleep(maxRaftTimeout)
 
 		if c.suspicions(follower) == 0 {
-			c.t.Error("the follower did not suspect a crash")
+			c.t.Error("the follower did not suspect a crash even though the leader refused its connections")
 		}
 		c.checkLeader(leader, term)
 	})
 }
 
 // A newly elected leader can crash before every follower has opened a liveness connection to it.
-func TestCrashIsDetectedWithoutLivenessConnection(t *testing.T) {
+func TestFollowerDetectsCrashOfLeaderItCouldNotDial(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		next := c.followers()[0]
@@ -139,18 +139,18 @@ func TestCrashIsDetectedWithoutLivenessConnection(t *testing.T) {
 		c.makeLeader(next)
 		time.Sleep(heartbeatTimeout / 2)
 		if c.gauge(late, "dengine_node_liveness_connected") != 0 {
-			c.t.Fatal("the follower opened a liveness connection despite the firewall")
+			c.t.Fatal("the follower connected to the new leader despite the firewall")
 		}
 
 		c.killLeader()
 		if c.suspicions(late) == 0 {
-			c.t.Error("the follower without a liveness connection did not suspect a crash")
+			c.t.Error("the leader crashed, but the follower that could not dial it did not suspect a crash")
 		}
 	})
 }
 
 // A response from an unrelated service on the leader's port is not proof of a crash.
-func TestOtherServiceOnLeaderPortIsNotTreatedAsCrash(t *testing.T) {
+func TestUnrelatedServerOnLeadersPortDoesNotProveCrash(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -177,7 +177,7 @@ func TestOtherServiceOnLeaderPortIsNotTreatedAsCrash(t *testing.T) {
 }
 
 // Learners neither suspect the leader nor take part in elections.
-func TestLearnerDoesNotSuspectLeader(t *testing.T) {
+func TestLearnerLeavesCrashDetectionToVoters(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		learner := c.addLearner()

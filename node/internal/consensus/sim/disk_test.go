@@ -51,7 +51,7 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		if r.Ready {
 			c.t.Error("the node with the hung disk is still ready")
 		}
-		c.wantContains("reason", r.Reason, "the disk is not responding")
+		c.wantContains("reason in the hung node's health report", r.Reason, "the disk is not responding")
 
 		disk := n.Status().Disk
 		if !disk.Stalled {
@@ -76,7 +76,7 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		}
 		for _, result := range results {
 			if err := <-result; err != nil && !errors.Is(err, consensus.ErrOutcomeUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
-				c.t.Errorf("in-flight write returned %v, want nil, ErrOutcomeUnknown or ErrNotApplied", err)
+				c.t.Errorf("a write that was in flight during the disk hang returned %v, want nil, ErrOutcomeUnknown or ErrNotApplied", err)
 			}
 		}
 	})
@@ -115,7 +115,7 @@ func TestCloseReturnsDespiteHungDisk(t *testing.T) {
 			c.t.Errorf("Close = %v, want an error that mentions the stalled disk exactly once", err)
 		}
 		if err := <-written; !errors.Is(err, consensus.ErrOutcomeUnknown) {
-			c.t.Errorf("in-flight write returned %v, want ErrOutcomeUnknown", err)
+			c.t.Errorf("a write that was in flight during the disk hang returned %v, want ErrOutcomeUnknown", err)
 		}
 	})
 }
@@ -138,7 +138,7 @@ func TestFollowerCatchesUpAfterDiskHang(t *testing.T) {
 
 			r := c.node(follower).Group.Report()
 			if r.Replica {
-				c.t.Errorf("the follower still reports itself as a replica after a %v stall", stall)
+				c.t.Errorf("the follower still reports itself as a healthy replica after its disk hung for %v", stall)
 			}
 			c.wantContains("follower's reason", r.Reason, "not receiving appends")
 			if r.Applied > applied {
@@ -210,7 +210,7 @@ func (c *cluster) hangAndWrite(leader int) <-chan error {
 
 // The leader replicates entries before they reach its own disk. It must not acknowledge the write
 // that early, because one follower's copy is not a majority in a three-node cluster.
-func TestLeaderReplicatesBeforeFsyncButAcknowledgesAfter(t *testing.T) {
+func TestLeaderFsyncDelaysAcknowledgementNotReplication(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -230,7 +230,7 @@ func TestLeaderReplicatesBeforeFsyncButAcknowledgesAfter(t *testing.T) {
 
 // A sole voter commits on its own, so it has to wait for its disk. This includes the entry that
 // removes the other voter.
-func TestSoleVoterWaitsForItsDisk(t *testing.T) {
+func TestSoleVoterCommitsOnlyAfterWritingToDisk(t *testing.T) {
 	t.Parallel()
 	run(t, "from the start", options{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
 	run(t, "after a removal", options{nodes: 2}, func(c *cluster) {
@@ -249,7 +249,7 @@ func TestSoleVoterWaitsForItsDisk(t *testing.T) {
 
 // The leader retains more of its log than usual so that a slow follower can catch up from it. This
 // only applies while the follower answers heartbeats within the heartbeat timeout.
-func TestLogIsKeptForASlowFollower(t *testing.T) {
+func TestLeaderKeepsLogEntriesThatSlowFollowerNeeds(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
 		cfg.SnapshotBytes = 2 << 20
@@ -297,7 +297,7 @@ func TestWritesSucceedDespiteSlowFollower(t *testing.T) {
 			clients.Go(func() {
 				start := time.Now()
 				if _, err := c.node(host).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
-					c.t.Errorf("write %d at %s: %v", i, nodeName(host), err)
+					c.t.Errorf("write %d on node %s failed: %v", i, nodeName(host), err)
 				}
 				longest.Store(max(longest.Load(), int64(time.Since(start))))
 			})

@@ -25,7 +25,7 @@ func (c *cluster) awaitCandidate(limit time.Duration, host int) {
 
 // Any two out of three voters should elect a leader as soon as both are running, regardless of what
 // they knew about the previous leader.
-func TestMajorityElectsLeaderImmediately(t *testing.T) {
+func TestLeaderIsElectedAsSoonAsMajorityIsRunning(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(c *cluster, leader, down int){
 		"the leader restarts": func(c *cluster, leader, _ int) {
@@ -96,7 +96,7 @@ func TestVotersDoNotWaitForCrashedCandidate(t *testing.T) {
 }
 
 // A voter that is shutting down won't call an election, so the other voter must not defer to it.
-func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
+func TestElectionDoesNotWaitForVoterThatIsShuttingDown(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		stopping := c.rankedFollowers()[0]
@@ -148,7 +148,7 @@ func TestSilentLeaderIsReplacedInOneElection(t *testing.T) {
 		c.mustWrite(heartbeatTimeout+resumeLimit, "after the partition")
 
 		if got := c.term(); got != term+1 {
-			c.t.Errorf("term = %d, want %d", got, term+1)
+			c.t.Errorf("term after the leader was partitioned = %d, want %d (one election)", got, term+1)
 		}
 
 		called := c.logged("election called")[len(before):]
@@ -164,12 +164,12 @@ func TestSilentLeaderIsReplacedInOneElection(t *testing.T) {
 			"late":   "0s",
 		} {
 			if got := called[0][field]; got != want {
-				c.t.Errorf("log field %s = %v, want %v", field, got, want)
+				c.t.Errorf("election log message: field %s = %v, want %v", field, got, want)
 			}
 		}
 
 		if silence, _ := time.ParseDuration(fmt.Sprint(called[0]["silence"])); silence < leaderTimeout {
-			c.t.Errorf("log field silence = %v, want at least %v", silence, leaderTimeout)
+			c.t.Errorf("logged duration of the leader's silence = %v, want at least %v", silence, leaderTimeout)
 		}
 	})
 }
@@ -219,7 +219,7 @@ func TestMemberWithHigherTermCanRejoin(t *testing.T) {
 
 // A poll takes so long that raft's own timer fires, making the voter a candidate and clearing the
 // leader it suspected. The voter should still call an election when the poll completes.
-func TestSlowPollStillStartsElection(t *testing.T) {
+func TestElectionStartsEvenIfPollingTheVotersIsSlow(t *testing.T) {
 	t.Parallel()
 	const leader, candidate, voter = 0, 1, 2
 	const roundTrip = 600 * ms
@@ -311,7 +311,7 @@ func TestVotersWaitForPausedCandidate(t *testing.T) {
 // term. The leader carries on and later goes silent without ever seeing that term. The other
 // follower therefore loses its first election, and must retry without waiting for the silent
 // leader's vote.
-func TestLostElectionIsRetriedWithoutTimeout(t *testing.T) {
+func TestDefeatedCandidateRetriesWithoutWaitingForTimeout(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		leader := c.leader()
@@ -338,7 +338,7 @@ func TestLostElectionIsRetriedWithoutTimeout(t *testing.T) {
 // Before it can call an election, a voter has to end its previous candidacy, which requires a write
 // to its slow disk. raft's timers fire on the other voters in the meantime. They must not start
 // their own elections, because the extra disk writes would delay this one.
-func TestVotersWaitWhileSlowNodeEndsCandidacy(t *testing.T) {
+func TestVotersWaitForSlowCandidateToRestartElection(t *testing.T) {
 	t.Parallel()
 	const candidate = 4
 	const fsync = 4 * time.Second // upper bound on raft's first timeout after startup
@@ -361,14 +361,14 @@ func TestVotersWaitWhileSlowNodeEndsCandidacy(t *testing.T) {
 		// Allow four writes: two terms on the candidate, then a term and a vote on each voter.
 		c.await(4*fsync+resumeLimit, "the candidate to win", func() bool { return c.leader() == candidate })
 		if got := c.term(); got != term+2 {
-			c.t.Errorf("term = %d, want %d", got, term+2)
+			c.t.Errorf("term after the slow candidate's election = %d, want %d", got, term+2)
 		}
 	})
 }
 
 // Only the lowest-ranked voter can reach a majority, so it skips the others. It must win even
 // though storing its term and vote takes longer than raft's election timeout.
-func TestLowestRankedVoterWinsDespiteSlowDisk(t *testing.T) {
+func TestSlowVoterWinsIfNoOtherCanReachMajority(t *testing.T) {
 	t.Parallel()
 	for range 2 { // repeat, since raft's timers are randomised
 		run(t, "star", options{nodes: 4}, func(c *cluster) {
@@ -389,7 +389,7 @@ func TestLowestRankedVoterWinsDespiteSlowDisk(t *testing.T) {
 			// If raft's timer fires just before the election, ending that candidacy uses an extra
 			// term. A second election would use two more.
 			if got := c.term(); got > term+2 {
-				c.t.Errorf("term = %d, want at most %d", got, term+2)
+				c.t.Errorf("term after the slow candidate's election = %d, want at most %d", got, term+2)
 			}
 		})
 	}
@@ -435,7 +435,7 @@ func TestLossOfMajorityIsLoggedOnce(t *testing.T) {
 			}
 			causes, _ := outages[0]["unreachable"].(map[string]any)
 			if causes[nodeName(down[0])] == nil || causes[nodeName(down[1])] == nil {
-				c.t.Errorf("logged causes = %v, want one for each node that is down", causes)
+				c.t.Errorf("logged causes of the outage = %v, want one for each node that is down", causes)
 			}
 
 			text := c.logs.String()[before:]

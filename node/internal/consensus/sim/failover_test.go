@@ -54,7 +54,7 @@ func TestWritesContinueDuringLeaderShutdown(t *testing.T) {
 			_, ok := c.timeNextWrite(5 * roundTrip)
 			c.must(<-stopped) // a concurrent second Close would freeze virtual time
 			if !ok {
-				c.t.Error("no write was acknowledged within five round trips")
+				c.t.Error("no write was acknowledged within five round trips while the leader was shutting down")
 			}
 		})
 	}
@@ -62,7 +62,7 @@ func TestWritesContinueDuringLeaderShutdown(t *testing.T) {
 
 // The leader restarts before its followers have redialled. They should still detect the crash,
 // because a different process answers on its port.
-func TestImmediateLeaderRestartIsDetected(t *testing.T) {
+func TestFollowersDetectCrashEvenIfLeaderRestartsAtOnce(t *testing.T) {
 	t.Parallel()
 	// The default 250 ms leader timeout could expire during the handshake with the new process.
 	longTimeout := func(cfg *engine.Config) { cfg.HeartbeatTimeout = 2 * time.Second }
@@ -79,7 +79,7 @@ func TestImmediateLeaderRestartIsDetected(t *testing.T) {
 			c.t.Error("no follower logged the leader's restart")
 		}
 		if got := c.term(); got != term+1 {
-			c.t.Errorf("term = %d, want %d", got, term+1)
+			c.t.Errorf("term after the leader restarted = %d, want %d (one election)", got, term+1)
 		}
 	})
 }
@@ -141,7 +141,7 @@ func TestClusterRecoversFromBlackholedConnections(t *testing.T) {
 
 // Four of the five nodes can only reach the fifth, the hub. If one of them outranks the hub, the
 // hub skips it after two heartbeat timeouts.
-func TestStarTopologyElectsLeader(t *testing.T) {
+func TestLeaderIsElectedIfOnlyOneNodeCanReachTheRest(t *testing.T) {
 	t.Parallel()
 	for hub := range 4 {
 		run(t, fmt.Sprint("hub=", hub), options{nodes: 5}, func(c *cluster) {
@@ -223,7 +223,7 @@ func TestCandidateWithHungDiskCanShutDown(t *testing.T) {
 // The leader's election request has to wait for a new connection and is overtaken by heartbeats.
 // The follower will still act on the request, so its responses to those heartbeats must not count
 // towards the lease.
-func TestDelayedElectionRequestCancelsLease(t *testing.T) {
+func TestLeaderGivesUpLeaseEvenIfElectionRequestIsDelayed(t *testing.T) {
 	t.Parallel()
 	for _, outage := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
 		run(t, fmt.Sprint("outage=", outage), options{net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
@@ -259,7 +259,7 @@ func TestDelayedElectionRequestCancelsLease(t *testing.T) {
 					select {
 					case <-changed:
 					case <-time.After(time.Microsecond):
-						c.t.Fatal("leader tasks and waiting health checks were not notified that the node is no longer primary")
+						c.t.Fatal("the node stopped being primary without notifying the goroutines that wait for role changes")
 					}
 				}
 				if group.Report().Primary {
@@ -273,7 +273,7 @@ func TestDelayedElectionRequestCancelsLease(t *testing.T) {
 // A leader that has lost its majority requests an election, and its last follower takes part. The
 // leader then hears from a voter that missed the election. It must not combine that response with
 // the follower's earlier one to become primary again.
-func TestLeaderIsNotPrimaryAfterRequestingElection(t *testing.T) {
+func TestLeaderCannotRegainLeaseAfterRequestingElection(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		old := c.leader()

@@ -19,7 +19,7 @@ import (
 
 // n3 starts from an older copy of its directory and can only reach a member that missed its most
 // recent start. That member must reject the copy and still accept the current directory later.
-func TestMemberThatMissedRestartRejectsOlderCopy(t *testing.T) {
+func TestMemberThatWasAbsentIsNotFooledByOutdatedDataDir(t *testing.T) {
 	t.Parallel()
 	const victim = 2
 	checkCopyRejected := func(c *cluster, uninformed int, older string) {
@@ -128,7 +128,7 @@ func (c *cluster) mustNotWrite(when string) {
 
 // Once the old members have seen the recovered node, they stay fenced even if they restart while it
 // is down.
-func TestFenceSurvivesRestart(t *testing.T) {
+func TestSupersededClusterStaysDisabledAfterRestart(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.kill(0, 1, 2)
@@ -142,14 +142,14 @@ func TestFenceSurvivesRestart(t *testing.T) {
 
 		c.mustNotWrite("by the old members")
 		if reason := c.node(1).Group.Report().Reason; strings.Contains(reason, "backup") {
-			c.t.Errorf("reason = %q, want no advice to take a backup, since the node has no newer entries", reason)
+			c.t.Errorf("disabled node's explanation = %q, want no advice to take a backup, since the node has no newer entries", reason)
 		}
 	})
 }
 
 // Only one old member can reach the recovered node, and it must tell the others. This has to work
 // even though they are already connected to it and don't need it for a majority.
-func TestFencePropagatesToOtherMembers(t *testing.T) {
+func TestMemberTellsPeersThatClusterWasSuperseded(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		c.kill(c.initialMembers()...)
@@ -166,7 +166,7 @@ func TestFencePropagatesToOtherMembers(t *testing.T) {
 		c.awaitFence(2, 3, 4)
 		// The others first ask n1 whether n2 is still a member, which takes a second to time out.
 		if took := time.Since(start); took > 1300*ms {
-			c.t.Errorf("the others were fenced %v later, want at most 1.3s", took)
+			c.t.Errorf("the remaining members of the superseded cluster were disabled %v after the first, want at most 1.3s", took)
 		}
 
 		c.kill(0)
@@ -177,7 +177,7 @@ func TestFencePropagatesToOtherMembers(t *testing.T) {
 // A fenced node that acknowledged writes after the recovery must report that and include them in
 // its backup. This also applies after a restart, when there is no leader to tell it which entries
 // are committed.
-func TestFencedNodeCanBeBackedUp(t *testing.T) {
+func TestNodeOfSupersededClusterCanBeBackedUp(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.kill(0, 1, 2)
@@ -190,7 +190,7 @@ func TestFencedNodeCanBeBackedUp(t *testing.T) {
 
 		for _, when := range []string{"before a restart", "after a restart"} {
 			if reason := c.node(1).Group.Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
-				c.t.Errorf("%s: the reason does not mention later writes: %s", when, reason)
+				c.t.Errorf("%s: the disabled node does not warn that it may have writes that the new cluster lacks: %s", when, reason)
 			}
 			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
 			c.must(err)
@@ -206,7 +206,7 @@ func TestFencedNodeCanBeBackedUp(t *testing.T) {
 
 // A trial restore at a dead member's address looks like a recovery, so it fences the cluster.
 // Following the instructions in the error message should lift the fence.
-func TestFenceCanBeLifted(t *testing.T) {
+func TestOperatorCanReenableSupersededCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		saved := c.backup(0)
@@ -216,7 +216,7 @@ func TestFenceCanBeLifted(t *testing.T) {
 
 		const file = "succeeded.json"
 		if reason := c.node(0).Group.Report().Reason; !strings.Contains(reason, "delete "+file) {
-			c.t.Errorf("the reason does not say how to lift the fence: %s", reason)
+			c.t.Errorf("the disabled node does not say how to re-enable it: %s", reason)
 		}
 
 		c.kill(0, 1, 2)
@@ -229,7 +229,7 @@ func TestFenceCanBeLifted(t *testing.T) {
 
 // n4 and n5 are removed while n3 is down. A trial restore at n5's address then fences n4. The fence
 // must not spread to the remaining members, even though n3's log still lists both removed nodes.
-func TestRemovedNodesCannotFenceMembers(t *testing.T) {
+func TestRemovedNodesCannotDisableRemainingMembers(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
@@ -257,7 +257,7 @@ func TestRemovedNodesCannotFenceMembers(t *testing.T) {
 
 		for _, i := range []int{0, 1, 2} {
 			if c.isFenced(i) {
-				c.t.Errorf("%s is fenced: %s", nodeName(i), c.node(i).Group.Report().Reason)
+				c.t.Errorf("member %s was disabled by a removed node: %s", nodeName(i), c.node(i).Group.Report().Reason)
 			}
 		}
 	})
@@ -266,7 +266,7 @@ func TestRemovedNodesCannotFenceMembers(t *testing.T) {
 // n5 is removed while n3 is down, and a trial restore takes over its address. n3 contacts the
 // restored node before learning of the removal and is fenced by mistake. This must not fence or
 // disrupt the other members.
-func TestMistakenFenceDoesNotSpread(t *testing.T) {
+func TestWronglyDisabledNodeDoesNotDisableItsPeers(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
@@ -286,10 +286,10 @@ func TestMistakenFenceDoesNotSpread(t *testing.T) {
 		for _, i := range []int{0, 1, 3} {
 			r := c.node(i).Group.Report()
 			if !r.Ready {
-				c.t.Errorf("%s is not ready: %s", nodeName(i), r.Reason)
+				c.t.Errorf("%s is not ready after a peer was wrongly disabled: %s", nodeName(i), r.Reason)
 			}
 			if r.Term != term {
-				c.t.Errorf("term on %s = %d, want %d", nodeName(i), r.Term, term)
+				c.t.Errorf("term on %s = %d, want it unchanged at %d", nodeName(i), r.Term, term)
 			}
 		}
 	})
@@ -297,7 +297,7 @@ func TestMistakenFenceDoesNotSpread(t *testing.T) {
 
 // If the leader fails to record one member's restart, it must still be able to connect to the other
 // member.
-func TestFailureToRecordRestartAffectsOnlyThatMember(t *testing.T) {
+func TestErrorRecordingOnePeersRestartDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()

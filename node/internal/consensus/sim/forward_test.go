@@ -38,7 +38,7 @@ func (c *cluster) incrementDuring(hosts []int, disrupt func(awaitWrites func(lim
 			for ; ctx.Err() == nil; time.Sleep(time.Duration(i) * ms) {
 				add := &kv.Txn{Changes: []kv.Change{{Kind: kv.ChangeAdd, Key: []byte("n"), Delta: 1}}}
 				if _, err := n.Do(context.Background(), engine.Write{Txn: add}); err != nil {
-					c.t.Errorf("client %d: %v", i, err)
+					c.t.Errorf("client %d failed to increment the counter: %v", i, err)
 					return
 				}
 				added[i].Add(1)
@@ -116,7 +116,7 @@ func TestDeposedLeaderForwardsUncommittedWrites(t *testing.T) {
 
 // When all nodes contend for one key, every transaction should succeed and no node should be
 // starved.
-func TestHotKeyIsSharedFairlyBetweenNodes(t *testing.T) {
+func TestNoNodeIsStarvedWhenAllUpdateTheSameKey(t *testing.T) {
 	t.Parallel()
 	const total = 120
 	errDone := errors.New("enough")
@@ -152,7 +152,7 @@ func TestHotKeyIsSharedFairlyBetweenNodes(t *testing.T) {
 
 		got := []int64{commits[0].Load(), commits[1].Load(), commits[2].Load()}
 		if sum := got[0] + got[1] + got[2]; sum != total {
-			c.t.Errorf("total commits = %d, want %d", sum, total)
+			c.t.Errorf("transactions committed across all nodes = %d, want %d", sum, total)
 		}
 		if slices.Min(got) < total/8 {
 			c.t.Errorf("commits per node = %v, want at least %d each", got, total/8)
@@ -203,10 +203,10 @@ func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 			for key := range writes {
 				first[key] = send(key)
 				if first[key].Replayed {
-					c.t.Errorf("first write of %q: Replayed = true, want false", key)
+					c.t.Errorf("the first write of %q was reported as a duplicate", key)
 				}
 				if got, want := first[key].Failed, key == "condition"; got != want {
-					c.t.Errorf("first write of %q: Failed = %v, want %v", key, got, want)
+					c.t.Errorf("first write of %q: precondition failed = %v, want %v", key, got, want)
 				}
 				c.put(c.leader(), key, []byte("new"))
 			}

@@ -159,7 +159,7 @@ func (h *history) check(t *testing.T) (operations int) {
 }
 
 // The checker should accept a correct history and reject each kind of anomaly.
-func TestHistoryCheckerDetectsAnomalies(t *testing.T) {
+func TestLinearizabilityCheckerDetectsAnomalies(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		written  string // empty for a read

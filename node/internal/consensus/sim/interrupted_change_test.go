@@ -64,7 +64,7 @@ func TestClusterSurvivesLeaderCrashDuringPromotion(t *testing.T) {
 
 		c.crashBeforeDelivery(leader, uninformed)
 		if m, _ := c.findMember(uninformed, nodeName(promoted)); m.Voter {
-			c.t.Fatal("the other voter received the promotion, which should have been lost")
+			c.t.Fatal("test setup: the entry that promotes the learner reached the other voter, want it dropped")
 		}
 
 		c.mustWrite(resumeLimit, "with two of three voters")
@@ -73,7 +73,7 @@ func TestClusterSurvivesLeaderCrashDuringPromotion(t *testing.T) {
 
 // The promotion reaches everyone except the promoted node. That node still considers itself a
 // learner, but the other voter needs its support to call an election.
-func TestNodeUnawareOfItsPromotionSupportsElection(t *testing.T) {
+func TestLearnerThatMissedItsPromotionHelpsElectLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 2, net: wan}, func(c *cluster) {
 		leader := c.leader()
@@ -86,7 +86,7 @@ func TestNodeUnawareOfItsPromotionSupportsElection(t *testing.T) {
 
 		c.crashBeforeDelivery(leader, promoted)
 		if m, _ := c.findMember(promoted, nodeName(promoted)); m.Voter {
-			c.t.Fatal("the promoted node received the promotion, which should have been lost")
+			c.t.Fatal("test setup: the learner received the entry that promotes it, want it dropped")
 		}
 
 		// A learner doesn't support an election until raft has timed out the leader.
@@ -96,7 +96,7 @@ func TestNodeUnawareOfItsPromotionSupportsElection(t *testing.T) {
 
 // The leader retries the first append after a snapshot because the response was lost. Left to
 // itself, raft would reject the duplicate, causing the snapshot to be sent again.
-func TestRetriedAppendDoesNotResendSnapshot(t *testing.T) {
+func TestRetryingAnAppendDoesNotCauseSecondSnapshot(t *testing.T) {
 	t.Parallel()
 	bolt := uint64(slices.Index(consensus.LogStores(), "bolt")) // see TestFollowerCatchesUpOverSlowLink
 	simulate(t, options{tune: frequentSnapshots, seed: bolt}, func(c *cluster) {

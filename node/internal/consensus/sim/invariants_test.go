@@ -226,7 +226,7 @@ func (l *ledger) entryFor(m *member, log *raft.Log) *entry {
 	}
 
 	if e.kind != log.Type || e.checksum != checksum {
-		l.violated(logMatching, "%v on %s differs from an earlier copy", e.id, m.name)
+		l.violated(logMatching, "%v on %s differs from an entry seen earlier with the same index and term", e.id, m.name)
 	}
 	return e
 }
@@ -380,7 +380,7 @@ func (l *ledger) stored(m *member, logs []*raft.Log) {
 		}
 		previous := m.log[log.Index-1]
 		if previous == nil {
-			l.violated(logMatching, "%s stored %v after a gap", m.name, e.id)
+			l.violated(logMatching, "%s stored %v, leaving a gap in its log", m.name, e.id)
 			continue
 		}
 		e.previousTerm = cmp.Or(e.previousTerm, previous.id.term)
@@ -400,7 +400,7 @@ func (l *ledger) deleted(m *member, from, to uint64) {
 		delete(m.log, index)
 		committed := e != nil && e.commitTerm != 0 && e.commitTerm <= m.ballot.term
 		if committed && index > m.snapshot.index {
-			l.violated(committedRetained, "%s deleted %v, but its snapshot ends with %v", m.name, e.id, m.snapshot)
+			l.violated(committedRetained, "%s deleted %v, which is committed, but its snapshot ends with %v", m.name, e.id, m.snapshot)
 		}
 	}
 }

@@ -47,7 +47,7 @@ func TestSevenNodeClusterReplicatesWrites(t *testing.T) {
 
 // StateExisting prevents bootstrapping, so no data is lost if the nodes are started without their
 // disks.
-func TestStateExistingPreventsBootstrap(t *testing.T) {
+func TestNodesDoNotBootstrapIfToldClusterAlreadyExists(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
@@ -76,7 +76,7 @@ func TestStateExistingPreventsBootstrap(t *testing.T) {
 }
 
 // A single-node cluster can be expanded by giving every node the same member list.
-func TestOneNodeGrowsToThree(t *testing.T) {
+func TestClusterCanGrowFromOneNodeToThree(t *testing.T) {
 	t.Parallel()
 	simulateUnstarted(t, options{}, func(c *cluster) {
 		first := &c.hosts[0].config
@@ -99,7 +99,7 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 
 // Nodes whose names continue the naming pattern play no part in bootstrapping, but can join without
 // being added and can become the leader. Once removed, they cannot rejoin on their own.
-func TestFutureMembersCanJoinUntilRemoved(t *testing.T) {
+func TestPreauthorisedNodesCanJoinUnlessRemoved(t *testing.T) {
 	t.Parallel()
 	threeInitialMembers := func(cfg *engine.Config) {
 		cfg.FutureMembers = slices.Concat(cfg.InitialCluster[3:], cfg.FutureMembers)
@@ -163,7 +163,7 @@ func TestNewMemberIsNotLoggedAsUnresponsive(t *testing.T) {
 
 // A node's config may predate the current leader, in which case the other members tell it where the
 // leader is.
-func TestWipedNodeFindsLeaderMissingFromItsConfig(t *testing.T) {
+func TestWipedNodeRejoinsEvenIfItsConfigOmitsLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.start(c.spareHost())
@@ -244,7 +244,7 @@ func TestWipedNodeDoesNotBootstrapWhilePeersAreStarting(t *testing.T) {
 
 		c.awaitVoter(leaderLimit+joinLimit, 0)
 		if got := c.node(0).Group.Cluster(); got != cluster {
-			c.t.Errorf("cluster = %s, want %s", got, cluster)
+			c.t.Errorf("wiped node's cluster ID = %s, want the original ID %s", got, cluster)
 		}
 		c.wantValue(0, "a", "precious")
 	})
@@ -252,7 +252,7 @@ func TestWipedNodeDoesNotBootstrapWhilePeersAreStarting(t *testing.T) {
 
 // If a node's first start is interrupted before Raft is running, the next start should finish the
 // job.
-func TestInterruptedFirstStartIsResumed(t *testing.T) {
+func TestNodeRecoversFromCrashDuringItsFirstStart(t *testing.T) {
 	t.Parallel()
 	for kind, nodes := range map[string]int{"initial member": 1, "joining node": 3} {
 		run(t, kind, options{nodes: nodes}, func(c *cluster) {
@@ -278,7 +278,7 @@ func TestInterruptedFirstStartIsResumed(t *testing.T) {
 // The leader admits a node and dies before replicating the entry. The node is now running Raft but
 // is unknown to the members, so it should ask to join again, even if it ends up in a different
 // cluster. Once its log has an entry, it can no longer switch clusters.
-func TestNodeRejoinsIfItsAdmissionIsLost(t *testing.T) {
+func TestNodeJoinsAgainIfEntryThatAddedItIsLost(t *testing.T) {
 	t.Parallel()
 	admitAndForget := func(c *cluster) (leader int) {
 		leader = c.leader()
@@ -332,13 +332,13 @@ func TestNodeRejoinsIfItsAdmissionIsLost(t *testing.T) {
 		cause := c.node(leader).Group.Unreachable()[nodeName(c.spareHost())]
 		c.wantContains("first cluster's error connecting to the node", cause, "another cluster")
 		if got := c.node(c.spareHost()).Group.Cluster(); got != second {
-			c.t.Errorf("cluster = %s, want %s", got, second)
+			c.t.Errorf("node's cluster ID after its former leader returned = %s, want it to remain %s", got, second)
 		}
 	})
 }
 
 // If a node and its peers belong to different clusters, the error should include both cluster ids.
-func TestClusterMismatchReportsBothIDs(t *testing.T) {
+func TestWrongClusterErrorIncludesBothClusterIDs(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 2}, func(c *cluster) {
 		first := c.node(0).Group.Cluster()
@@ -377,7 +377,7 @@ func (c *cluster) relocate(member int) int {
 
 // A new node can only replace a failed member from an address that the cluster already has for that
 // member. Otherwise it should report why it cannot join, even if the member's host is unreachable.
-func TestOtherHostCannotReplaceAMember(t *testing.T) {
+func TestNodeAtDifferentAddressCannotReplaceMember(t *testing.T) {
 	t.Parallel()
 	for kind, kill := range map[string]func(*cluster, int){
 		"dead process": func(c *cluster, i int) { c.kill(i) },
@@ -417,13 +417,13 @@ func TestJoinFromUnknownAddressIsRejected(t *testing.T) {
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
 		c.must(err)
 		if !resp.IsLeader {
-			c.t.Error("the responding node does not claim to be the leader")
+			c.t.Error("the leader's response to a join request has IsLeader = false, want true")
 		}
 		c.wantContains("rejection", resp.Refused, "is already a member")
 
 		time.AfterFunc(joinLimit, func() { claimed.Close() })
 		if _, err := claimed.Accept(); err == nil {
-			c.t.Error("the leader dialled the unknown address")
+			c.t.Error("the leader dialled an unknown address given in a join request")
 		}
 	})
 }

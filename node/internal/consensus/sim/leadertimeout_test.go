@@ -86,7 +86,7 @@ func TestSilentLeaderIsReplacedQuickly(t *testing.T) {
 						c.t.Errorf("failover took %v, want at most %v", took, silentFailoverLimit)
 					}
 					if got := c.term(); got != term+1 {
-						c.t.Errorf("term = %d, want %d", got, term+1)
+						c.t.Errorf("term after the failover = %d, want %d (one election)", got, term+1)
 					}
 
 					time.Sleep(outage - time.Since(start))
@@ -105,7 +105,7 @@ func TestSilentLeaderIsReplacedQuickly(t *testing.T) {
 // The leader timeout grows with the round-trip time and shrinks again as old samples expire. If the
 // leader is partitioned at any point in this process, it must stop being primary before its
 // successor takes over.
-func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
+func TestLeasesDoNotOverlapWhileFailoverTimeoutChanges(t *testing.T) {
 	t.Parallel()
 	for after := time.Duration(0); after < heartbeatTimeout; after += 170 * ms {
 		partitionLeader := func(c *cluster) {
@@ -134,20 +134,20 @@ func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 			// The heartbeat sent 240 ms into the write announces 720 ms, and the next isn't due
 			// until the write completes.
 			if got, want := c.currentLeaderTimeout(c.followers()[0]), 700*ms; got < want {
-				c.t.Errorf("the leader timeout is %v after a slow write, want at least %v", got, want)
+				c.t.Errorf("the follower's failover timeout is %v after a slow write, want at least %v", got, want)
 			}
 			partitionLeader(c)
 		})
 	}
 }
 
-func TestLeaderTimeoutAdaptsToLatency(t *testing.T) {
+func TestFailoverTimeoutAdaptsToNetworkLatency(t *testing.T) {
 	t.Parallel()
 	want := func(c *cluster, lo, hi time.Duration) {
 		c.t.Helper()
 		for _, i := range c.running() {
 			if got := c.currentLeaderTimeout(i); got < lo || got > hi {
-				c.t.Errorf("leader timeout on %s = %v, want %v to %v", nodeName(i), got, lo, hi)
+				c.t.Errorf("failover timeout on %s = %v, want %v to %v", nodeName(i), got, lo, hi)
 			}
 		}
 	}
@@ -176,7 +176,7 @@ func TestLeaderTimeoutAdaptsToLatency(t *testing.T) {
 
 // A slow but stable cluster should have no elections, and its leader should remain primary
 // throughout.
-func TestSteadyClusterDoesNotFlap(t *testing.T) {
+func TestSlowButStableClusterKeepsItsLeader(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		roundTrip time.Duration
@@ -215,7 +215,7 @@ func TestSteadyClusterDoesNotFlap(t *testing.T) {
 
 // The current leader is paused repeatedly. Each node should adapt its timeout after its first
 // pause.
-func TestPausingLeaderCausesFewElections(t *testing.T) {
+func TestRepeatedLeaderPausesCauseFewElections(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		term := c.term()
@@ -229,7 +229,7 @@ func TestPausingLeaderCausesFewElections(t *testing.T) {
 		}
 
 		if elections := c.term() - term; elections > 3 {
-			c.t.Errorf("got %d elections, want at most 3 (one per node)", elections)
+			c.t.Errorf("pausing the leader repeatedly caused %d elections, want at most 3 (one per node)", elections)
 		}
 	})
 }
@@ -256,7 +256,7 @@ func (c *cluster) renewLeaseAfterSupport() (old, candidate, voter int) {
 }
 
 // The candidate must not become primary while the late heartbeat still counts towards the old leader's lease.
-func TestLateHeartbeatDelaysVoteUntilLeaseExpires(t *testing.T) {
+func TestVoterWaitsOutLeaseRenewedByLateHeartbeat(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		old, candidate, _ := c.renewLeaseAfterSupport()
@@ -288,7 +288,7 @@ func TestVoterStaysOutOfElectionsUntilLeaseExpires(t *testing.T) {
 
 // A voter misses one election, supports the next, and only then hears from the current leader. Its
 // support still counts even though its term has changed, so it has to delay its vote.
-func TestHeartbeatFromMissedTermDelaysVote(t *testing.T) {
+func TestVoterThatMissedElectionHonoursWinnersLease(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		candidate := c.leader()

@@ -19,7 +19,7 @@ import (
 )
 
 // Every node can list the members, but only the leader reports which ones have caught up.
-func TestMembersAreListed(t *testing.T) {
+func TestEveryNodeListsAllMembers(t *testing.T) {
 	t.Parallel()
 	withHealthPorts := func(cfg *engine.Config) {
 		for i := range cfg.InitialCluster {
@@ -53,7 +53,7 @@ func TestMembersAreListed(t *testing.T) {
 					c.t.Errorf("the leader does not report that %s has caught up", m.ID)
 				}
 				if i != leader && m.CaughtUp != nil {
-					c.t.Errorf("follower %s set CaughtUp for %s, want nil", nodeName(i), m.ID)
+					c.t.Errorf("follower %s reports whether %s has caught up, which only the leader should do", nodeName(i), m.ID)
 				}
 			}
 		}
@@ -91,7 +91,7 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 				c.t.Errorf("leader returned %q but follower returned %q, want identical errors", leaderErr, followerErr)
 			}
 			if code := reconfig.ChangeCode(followerErr); code != tc.code {
-				c.t.Errorf("code for %q = %s, want %s", followerErr, code, tc.code)
+				c.t.Errorf("API error code for %q = %s, want %s", followerErr, code, tc.code)
 			}
 		}
 
@@ -105,13 +105,13 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 
 // MayJoin lists the names allowed by the config or by AddMember, excluding current and removed
 // members.
-func TestMembersListsNamesAllowedToJoin(t *testing.T) {
+func TestMemberListShowsWhichNodesMayJoin(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 1}, func(c *cluster) {
 		want := func(names ...string) {
 			c.t.Helper()
 			if got := c.node(0).Group.Members().MayJoin; !slices.Equal(got, names) {
-				c.t.Errorf("MayJoin = %q, want %q", got, names)
+				c.t.Errorf("nodes allowed to join = %q, want %q", got, names)
 			}
 		}
 
@@ -125,7 +125,7 @@ func TestMembersListsNamesAllowedToJoin(t *testing.T) {
 
 // A removed name cannot rejoin until it is explicitly added again, even if it appears in the
 // config.
-func TestRemovedNameCannotRejoinUntilAdded(t *testing.T) {
+func TestRemovedNodeCannotRejoinUntilAddedAgain(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		removed := c.leader() // has to transfer leadership before it is removed
@@ -203,7 +203,7 @@ func TestRemovedNodeReportsItsRemoval(t *testing.T) {
 
 // While a wiped node is rejoining, the old and new members share a name, and the new one remains a
 // learner until it catches up. Removing the name should remove both.
-func TestRemovalDuringReplacementRemovesBothMembers(t *testing.T) {
+func TestRemovingMemberAlsoRemovesItsPendingReplacement(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -222,10 +222,10 @@ func TestRemovalDuringReplacementRemovesBothMembers(t *testing.T) {
 		c.must(c.node(leader).Group.RemoveMember(c.changeContext(), nodeName(wiped)))
 		status := c.node(leader).Status()
 		if len(status.Members) != 2 {
-			c.t.Errorf("got %d members, want 2: %+v", len(status.Members), status.Members)
+			c.t.Errorf("after the removal, the cluster has %d members, want 2: %+v", len(status.Members), status.Members)
 		}
 		if status.Voters != 2 {
-			c.t.Errorf("got %d voters, want 2", status.Voters)
+			c.t.Errorf("after the removal, the cluster has %d voters, want 2", status.Voters)
 		}
 	})
 }
@@ -249,7 +249,7 @@ func TestPermanentLearnerIsNotPromoted(t *testing.T) {
 		const joinRequestExpiry = 3 * time.Second
 		time.Sleep(joinLimit + joinRequestExpiry)
 		if queries.Swap(0) == 0 {
-			c.t.Fatal("saw no progress queries while the node was joining; the tap is not matching them")
+			c.t.Fatal("test setup: captured no queries about the joining node's progress, want at least one")
 		}
 
 		c.takeTraffic()
@@ -265,7 +265,7 @@ func TestPermanentLearnerIsNotPromoted(t *testing.T) {
 			c.t.Errorf("the idle cluster opened %d connections, want at most %d", dials, peers)
 		}
 		if got := queries.Load(); got > 0 {
-			c.t.Errorf("the idle leader sent %d progress queries, want 0", got)
+			c.t.Errorf("the idle leader asked for the permanent learner's progress %d times, want 0", got)
 		}
 
 		c.wantError(c.node(leader).Group.TransferLeadership(c.changeContext(), nodeName(learner)), election.ErrCannotLead)
@@ -273,7 +273,7 @@ func TestPermanentLearnerIsNotPromoted(t *testing.T) {
 }
 
 // The default quota is a quarter of the smallest voter's memory, even while that voter is down.
-func TestDefaultQuotaIsBasedOnSmallestVoter(t *testing.T) {
+func TestVoterWithLeastMemorySetsDefaultDataQuota(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
 		wantQuota := func(leader int, want uint64) {
@@ -281,7 +281,7 @@ func TestDefaultQuotaIsBasedOnSmallestVoter(t *testing.T) {
 			c.must(c.node(leader).Group.TransferLeadership(c.changeContext(), nodeName(leader)))
 			time.Sleep(2 * checkInterval)
 			if got := c.node(leader).Status().Data.Quota; got != want {
-				c.t.Errorf("quota = %d MiB, want %d MiB", got>>20, want>>20)
+				c.t.Errorf("leader's data quota = %d MiB, want %d MiB", got>>20, want>>20)
 			}
 		}
 

@@ -207,7 +207,7 @@ func (m *model) commit(commands []kv.Command, results []kv.Result, actual kv.Ite
 		delete(m.current, key)
 		m.counts["keys that expired"]++
 		if early := time.Until(it.notBefore); early > 0 {
-			m.invariants.violated(expiresOnTime, "entry %d expired %s at least %v too early", actual.Index(), key, early)
+			m.invariants.violated(expiresOnTime, "log entry %d caused key %s to expire at least %v too early", actual.Index(), key, early)
 		}
 	}
 
@@ -300,7 +300,7 @@ func (m *model) call(w *write, host int, send func() (engine.Result, error)) (re
 
 		switch {
 		case err != nil && notApplied == errors.Is(err, consensus.ErrOutcomeUnknown):
-			violated(correctError, "%s returned %q, which must be either not applied or unknown", nodeName(host), err)
+			violated(correctError, "%s returned %q, want exactly one of ErrNotApplied and ErrOutcomeUnknown", nodeName(host), err)
 		case w.rejected && len(w.results) > 0:
 			violated(correctError, "%s returned %q, but entry %d executed the write", nodeName(host), err, w.results[0].Index)
 		case err == nil && !slices.ContainsFunc(w.results, func(want kv.Result) bool { return sameResult(res, want) }):

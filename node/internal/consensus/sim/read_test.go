@@ -44,7 +44,7 @@ func TestLinearizableReadsAreFreshAndBatched(t *testing.T) {
 		reads.Wait()
 
 		if rounds := c.readRounds(leader) - before; rounds > 2 { // one round for the first reads and one for the rest
-			c.t.Errorf("the leader ran %d rounds for concurrent reads, want at most 2", rounds)
+			c.t.Errorf("the leader ran %d read-index rounds for concurrent reads, want at most 2", rounds)
 		}
 	})
 }
@@ -120,7 +120,7 @@ func TestWatchDoesNotSpinWhenLeaderIsUnreachable(t *testing.T) {
 
 // If a follower and the leader together form a majority, the follower's read doesn't need a
 // confirmation round. Learners don't vote, so this shortcut does not apply to them.
-func TestFollowerReadCountsTowardsLeaderConfirmation(t *testing.T) {
+func TestReadIndexQuorumIncludesRequestingFollower(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name       string
@@ -140,10 +140,10 @@ func TestFollowerReadCountsTowardsLeaderConfirmation(t *testing.T) {
 			c.mustRead(reader, "a", linearizable, "v")
 			rounds := c.readRounds(leader) - before
 			if tc.needsRound && rounds <= 0 {
-				c.t.Errorf("the leader ran %d confirmation rounds, want at least 1", rounds)
+				c.t.Errorf("the leader ran %d read-index rounds for another node's read, want at least 1", rounds)
 			}
 			if !tc.needsRound && rounds > 0 {
-				c.t.Errorf("the leader ran %d confirmation rounds, want 0", rounds)
+				c.t.Errorf("the leader ran %d read-index rounds for another node's read, want 0", rounds)
 			}
 		})
 	}
@@ -164,7 +164,7 @@ func TestReadDoesNotBlockAfterMembershipChange(t *testing.T) {
 			c.mustRead(i, "a", linearizable, "v")
 		}
 		if took := time.Since(start); took > 10*ms {
-			c.t.Errorf("the reads took %v, want at most 10ms", took)
+			c.t.Errorf("reads after a membership change took %v, want at most 10ms", took)
 		}
 	})
 }
@@ -183,10 +183,10 @@ func TestPartitionedNodeRejectsReadsThatMustBeFresh(t *testing.T) {
 
 		time.Sleep(bounded.MaxStaleness)
 		if _, err := c.get(follower, "a", bounded); !errors.Is(err, engine.ErrTooStale) {
-			c.t.Errorf("bounded-staleness read returned %v, want ErrTooStale", err)
+			c.t.Errorf("bounded-staleness read on a partitioned follower returned %v, want ErrTooStale", err)
 		}
 		if _, err := c.get(follower, "a", linearizable); !errors.Is(err, consensus.ErrNoLeader) {
-			c.t.Errorf("linearizable read returned %v, want ErrNoLeader", err)
+			c.t.Errorf("linearizable read on a partitioned follower returned %v, want ErrNoLeader", err)
 		}
 		c.mustRead(follower, "a", eventual, "v")
 	})
@@ -219,7 +219,7 @@ func TestFollowerReportsUnreachableLeader(t *testing.T) {
 			r := c.node(follower).Group.Report()
 			for field, got := range map[string]bool{"Ready": r.Ready, "Replica": r.Replica, "Following": r.Following} {
 				if got {
-					c.t.Errorf("the follower reports %s = true, want false", field)
+					c.t.Errorf("a follower that cannot dial the leader reports %s = true, want false", field)
 				}
 			}
 			if r.Leader.ID != nodeName(leader) {
@@ -237,7 +237,7 @@ func TestFollowerReportsUnreachableLeader(t *testing.T) {
 			c.mustRead(follower, "a", eventual, "v")
 			failed := c.node(follower).Group.Unreachable()
 			if len(failed) != 1 {
-				c.t.Errorf("Unreachable() = %v, want only the leader", failed)
+				c.t.Errorf("peers that the follower cannot reach = %v, want only the leader", failed)
 			}
 			if got := failed[nodeName(leader)]; !strings.HasPrefix(got, address) {
 				c.t.Errorf("error connecting to the leader = %q, want prefix %q", got, address)
@@ -281,14 +281,14 @@ func TestRestartedNodeRejectsReadsUntilCaughtUp(t *testing.T) {
 		_, err := c.get(0, "a", eventual)
 		c.wantError(err, consensus.ErrStarting, "it has no known leader")
 		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, consensus.ErrStarting) {
-			c.t.Errorf("Reader = %v, want ErrStarting", err)
+			c.t.Errorf("opening a reader on a node that has not caught up: error = %v, want ErrStarting", err)
 		}
 
 		c.start(1)
 		c.awaitPrecisely(heartbeatTimeout, "a read to succeed", func() bool {
 			got, err := c.get(0, "a", eventual)
 			if err == nil && got != "v" {
-				c.t.Fatalf("Get = %q, want v or an error", got)
+				c.t.Fatalf("read on a restarted node = %q, want the stored value v or an error", got)
 			}
 			return err == nil
 		})
@@ -296,7 +296,7 @@ func TestRestartedNodeRejectsReadsUntilCaughtUp(t *testing.T) {
 }
 
 // An out-of-service node may never be updated again, so reads and watches on it must fail.
-func TestBlockedCallsFailWhenNodeIsRemoved(t *testing.T) {
+func TestRemovingNodeAbortsItsWatchesAndTransactions(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		removed := c.followers()[0]

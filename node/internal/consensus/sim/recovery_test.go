@@ -29,7 +29,7 @@ func (c *cluster) keysInBackup(host int) string {
 // After a majority is permanently lost, one survivor can be turned into a new cluster that keeps
 // all the acknowledged writes in its log. The other nodes can only join it once their old data is
 // wiped.
-func TestRecoverFromLostMajority(t *testing.T) {
+func TestSurvivorCanRebuildClusterAfterMajorityIsLost(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, options{tune: frequentSnapshots}, func(c *cluster) {
 		ctx := context.Background()
@@ -53,7 +53,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 			c.t.Errorf("survivor has %d keys, want %d", s.Keys, keys)
 		}
 		if len(s.Abandoned) != 2 {
-			c.t.Errorf("abandoned members = %v, want 2 members", s.Abandoned)
+			c.t.Errorf("members that the recovery would drop = %v, want 2 members", s.Abandoned)
 		}
 		if s.Index < last.Index {
 			c.t.Errorf("survivor's index = %d, want at least %d", s.Index, last.Index)
@@ -71,7 +71,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		next, err := c.node(survivor).Do(ctx, write)
 		c.must(err)
 		if next.ETag < last.ETag+1000 { // the old cluster may have issued later ETags
-			c.t.Errorf("ETag = %d, want at least 1000 more than %d", next.ETag, last.ETag)
+			c.t.Errorf("first ETag after recovery = %d, want at least 1000 more than the last one before it, %d", next.ETag, last.ETag)
 		}
 
 		c.start(lost...)
@@ -79,13 +79,13 @@ func TestRecoverFromLostMajority(t *testing.T) {
 			c.awaitReason(discoveryInterval, i, "has been superseded by another", cluster, "empty its data directory "+c.dataDir(i))
 			r := c.node(i).Group.Report()
 			if r.SucceededBy != cluster {
-				c.t.Errorf("SucceededBy on %s = %q, want %q", nodeName(i), r.SucceededBy, cluster)
+				c.t.Errorf("%s says that its cluster was superseded by %q, want %q", nodeName(i), r.SucceededBy, cluster)
 			}
 			if r.Primary {
-				c.t.Errorf("%s is primary despite being fenced", nodeName(i))
+				c.t.Errorf("%s is primary even though its cluster was superseded", nodeName(i))
 			}
 			if r.Ready {
-				c.t.Errorf("%s is ready despite being fenced", nodeName(i))
+				c.t.Errorf("%s is ready even though its cluster was superseded", nodeName(i))
 			}
 			_, err := c.node(i).Do(ctx, write)
 			c.wantError(err, consensus.ErrOutOfService)
@@ -96,7 +96,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 			c.t.Errorf("the survivor is not primary: %s", r.Reason)
 		}
 		if len(r.Members) != 1 {
-			c.t.Errorf("members = %+v, want only the survivor", r.Members)
+			c.t.Errorf("members of the recovered cluster = %+v, want only the survivor", r.Members)
 		}
 
 		c.wipe(lost...)
@@ -123,7 +123,7 @@ func (c *cluster) dirBeforeRecovery(host int) string {
 
 // Recovery must fail if the survivor or another member is still running, or if a different survivor
 // has already been recovered.
-func TestUnsafeRecoveriesAreRejected(t *testing.T) {
+func TestDisasterRecoveryFailsWhileAnyMemberIsRunning(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
@@ -155,7 +155,7 @@ func TestUnsafeRecoveriesAreRejected(t *testing.T) {
 }
 
 // If recovery is interrupted while replacing the old files, the next start should finish the job.
-func TestInterruptedRecoveryCompletesOnNextStart(t *testing.T) {
+func TestNextStartFinishesInterruptedDisasterRecovery(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 1}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
@@ -174,7 +174,7 @@ func TestInterruptedRecoveryCompletesOnNextStart(t *testing.T) {
 		c.start(0)
 		c.awaitVoter(checkInterval, 0)
 		if after := c.node(0).Group.Report().After; !slices.Equal(after, []string{old}) {
-			c.t.Errorf("predecessor clusters = %q, want [%q]", after, old)
+			c.t.Errorf("the recovered cluster says that it replaces clusters %q, want [%q]", after, old)
 		}
 		c.wantValue(0, "a", "v")
 	})
@@ -200,7 +200,7 @@ func (c *cluster) regrow() {
 
 // A restore should fence nodes left over from an earlier restore or recovery, even though the
 // backup predates their cluster.
-func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
+func TestNewRestoreSupersedesPreviouslyRebuiltCluster(t *testing.T) {
 	t.Parallel()
 	for name, replace := range map[string]func(c *cluster, saved []byte){
 		"restored":  func(c *cluster, saved []byte) { c.restore(0, saved) },
@@ -217,7 +217,7 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 
 			restored := c.restore(0, saved)
 			if want := []string{"n2", "n3"}; !slices.Equal(restored.Replaced, want) {
-				c.t.Errorf("nodes to empty = %q, want %q", restored.Replaced, want)
+				c.t.Errorf("the restore tells the operator to wipe nodes %q, want %q", restored.Replaced, want)
 			}
 
 			c.start(0, 1, 2)
@@ -231,7 +231,7 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 
 // If a directory from an earlier restore reappears at a member's address, it must not fence the
 // cluster.
-func TestEarlierRestoreCannotFenceCluster(t *testing.T) {
+func TestNodeFromEarlierRestoreCannotDisableCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		saved := c.backup(c.leader())
@@ -245,14 +245,14 @@ func TestEarlierRestoreCannotFenceCluster(t *testing.T) {
 		c.wipe(0)
 		c.must(os.CopyFS(c.dataDir(0), os.DirFS(earlier)))
 		c.start(0)
-		c.mustNotHappen("the earlier restore fenced a member", func() bool { return c.isFenced(1) || c.isFenced(2) })
+		c.mustNotHappen("the earlier restore disabled a member of the live cluster", func() bool { return c.isFenced(1) || c.isFenced(2) })
 		c.put(1, "a", []byte("v"))
 	})
 }
 
 // A trial restore must not affect the live cluster, even if the trial node's config lists the live
 // members and they restart while it is running.
-func TestTrialRestoreDoesNotAffectLiveCluster(t *testing.T) {
+func TestRestoringOnSpareHostDoesNotAffectLiveCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("before"))
@@ -270,7 +270,7 @@ func TestTrialRestoreDoesNotAffectLiveCluster(t *testing.T) {
 		restored, err := recovery.Restore(c.prepareProcess(trial), bytes.NewReader(saved), nil)
 		c.must(err)
 		if len(restored.Replaced) > 0 {
-			c.t.Errorf("nodes to empty = %q, want none", restored.Replaced)
+			c.t.Errorf("the restore tells the operator to wipe nodes %q, want none", restored.Replaced)
 		}
 
 		c.start(trial)
@@ -280,7 +280,7 @@ func TestTrialRestoreDoesNotAffectLiveCluster(t *testing.T) {
 			c.put(i, "a", []byte("after"))
 		}
 
-		c.mustNotHappen("the trial restore fenced a member", func() bool {
+		c.mustNotHappen("the trial restore disabled a member of the live cluster", func() bool {
 			return slices.ContainsFunc(c.initialMembers(), c.isFenced)
 		})
 		c.wantValue(trial, "a", "before")

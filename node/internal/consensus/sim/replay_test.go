@@ -26,7 +26,7 @@ func (c *cluster) restartWithSlowReplay(hosts ...int) {
 
 // If logs are equal, prefer a follower that has finished replaying. Electing one that hasn't would
 // block all writes.
-func TestReplayingFollowerRanksLast(t *testing.T) {
+func TestElectionAvoidsFollowerStillReplayingItsLog(t *testing.T) {
 	t.Parallel()
 	for name, depose := range map[string]func(c *cluster, leader int){
 		"crash": func(c *cluster, leader int) { c.kill(leader) },
@@ -51,7 +51,7 @@ func TestReplayingFollowerRanksLast(t *testing.T) {
 
 // A follower stops answering appends while raft is blocked on its state machine. The leader must
 // not mistake this for a network fault.
-func TestLeaderStaysWhileFollowersReplayLogs(t *testing.T) {
+func TestLeaderIsKeptWhileFollowersReplayTheirLogs(t *testing.T) {
 	t.Parallel()
 	const raftQueue = 128 // the number of batches that raft queues for the state machine
 	oneEntryPerBatch := func(cfg *engine.Config) { cfg.MaxValueBytes = 8 << 20 }

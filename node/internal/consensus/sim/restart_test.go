@@ -121,7 +121,7 @@ func TestFollowerRecoversFromCrashDuringSnapshotInstall(t *testing.T) {
 // A copy of a data directory from before the node's last run is missing entries that the node
 // acknowledged. The node must stop and explain why, even if the peer that can detect this starts
 // later. Putting the current directory back should fix it.
-func TestOlderCopyOfDataDirectoryIsRejected(t *testing.T) {
+func TestNodeStopsIfStartedFromOutdatedDataDir(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		const victim = 2
@@ -162,7 +162,7 @@ func TestOlderCopyOfDataDirectoryIsRejected(t *testing.T) {
 
 // A node rejoins with an empty data directory, and the original directory is later put back. The
 // node must not vote with it, and should report that it has been replaced.
-func TestReplacedDirectoryCannotVote(t *testing.T) {
+func TestNodeCannotVoteUsingSupersededDataDir(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -208,7 +208,7 @@ func TestClonedNodeDoesNotDisruptCluster(t *testing.T) {
 		c.awaitReady(leaderLimit, c.initialMembers()...)
 
 		leader := c.leader()
-		c.mustNotHappen("the copy joined or disrupted the cluster", func() bool {
+		c.mustNotHappen("the cloned node joined or disrupted the cluster", func() bool {
 			return c.node(elsewhere).Group.Report().Ready || c.leader() != leader || !c.node(leader).Group.Report().Primary
 		})
 
@@ -222,7 +222,7 @@ func TestClonedNodeDoesNotDisruptCluster(t *testing.T) {
 // A new leader must not report itself as primary until it has applied all previously acknowledged
 // writes. The slow disks ensure that a majority answers its first heartbeat before it has committed
 // anything.
-func TestLeaderAppliesAllWritesBeforeBecomingPrimary(t *testing.T) {
+func TestNewLeaderAppliesEarlierWritesBeforeServing(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.setDiskLatency(600*ms, c.initialMembers()...)
@@ -235,7 +235,7 @@ func TestLeaderAppliesAllWritesBeforeBecomingPrimary(t *testing.T) {
 			return slices.ContainsFunc(c.running(), func(i int) bool {
 				r := c.node(i).Group.Report()
 				if r.Primary && r.Applied < written.Index {
-					c.t.Errorf("%s is primary at index %d, want at least %d", nodeName(i), r.Applied, written.Index)
+					c.t.Errorf("%s became primary with applied index %d, want at least %d", nodeName(i), r.Applied, written.Index)
 				}
 				return r.Primary
 			})
@@ -257,7 +257,7 @@ func TestConcurrentWritesAreAppliedOnceOnAllNodes(t *testing.T) {
 				for i := range writes {
 					write := engine.Write{Key: fmt.Append(nil, (w*7+i)%keys), Value: fmt.Append(nil, w, i)}
 					if _, err := leader.Do(ctx, write); err != nil {
-						c.t.Errorf("writer %d: %v", w, err)
+						c.t.Errorf("concurrent writer %d failed: %v", w, err)
 					}
 				}
 			})
@@ -272,14 +272,14 @@ func TestConcurrentWritesAreAppliedOnceOnAllNodes(t *testing.T) {
 			count += v.Writes
 		}
 		if count != writers*writes {
-			c.t.Errorf("total write count = %d, want %d", count, writers*writes)
+			c.t.Errorf("number of writes applied across all keys = %d, want %d", count, writers*writes)
 		}
 	})
 }
 
 // A member hears about n3's latest incarnation second-hand and then restarts. It must still reject
 // an older copy of n3's directory, with no other member available to help.
-func TestRelayedIncarnationSurvivesRestart(t *testing.T) {
+func TestMemberRemembersPeerRestartReportedByOthers(t *testing.T) {
 	t.Parallel()
 	const copied, informed = 2, 3
 	simulate(t, options{nodes: 5}, func(c *cluster) {

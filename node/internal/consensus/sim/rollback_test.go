@@ -40,7 +40,7 @@ func (c *cluster) awaitFatalError(host int, target error, substrings ...string) 
 
 // No matter how often a node restarts, the members must keep rejecting an older copy of its
 // directory and accepting the current one.
-func TestOlderCopyStaysRejectedAcrossRestarts(t *testing.T) {
+func TestOutdatedDataDirStaysRejectedAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	const informed, other, copied = 0, 1, 2
 
@@ -114,7 +114,7 @@ func TestOlderCopyStaysRejectedAcrossRestarts(t *testing.T) {
 		var stored struct{ Runs []string }
 		c.must(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
 		if len(stored.Runs) >= manyStarts {
-			c.t.Errorf("%d incarnations are still stored after all members accepted the latest, want fewer than %d",
+			c.t.Errorf("the node still stores %d restart records after all members accepted its latest restart, want fewer than %d",
 				len(stored.Runs), manyStarts)
 		}
 	})
@@ -166,7 +166,7 @@ func (c *cluster) forkHistory(writes int, afterCopy func()) {
 // If a node's snapshot contains writes that are missing from the leader's history, it must fail
 // linearizable reads and stop with instructions for the operator. Both suggested fixes, wiping and
 // recovering, should work.
-func TestNodeWithConflictingHistoryStops(t *testing.T) {
+func TestNodeStopsIfLeaderContradictsCommittedEntries(t *testing.T) {
 	t.Parallel()
 	retainLog := options{tune: func(cfg *engine.Config) {
 		if cfg.ID == nodeName(aheadHost) {
@@ -177,7 +177,7 @@ func TestNodeWithConflictingHistoryStops(t *testing.T) {
 	startAndCheckConflict := func(c *cluster) {
 		c.start(aheadHost)
 		if got, err := c.get(aheadHost, "owner", engine.ReadOptions{Level: engine.Linearizable}); err == nil {
-			c.t.Errorf("a linearizable read returned %q, want an error", got)
+			c.t.Errorf("a linearizable read on the diverged node returned %q, want an error", got)
 		}
 		c.awaitFatalError(aheadHost, transport.ErrConflict, c.hosts[aheadHost].config.DataDir, "dengine-node recover")
 	}
@@ -229,7 +229,7 @@ func TestNodeWithConflictingHistoryStops(t *testing.T) {
 
 // A node that stays up while the others are rolled back knows which of its entries are committed.
 // It must keep protecting them after a restart, even though raft loses the commit index.
-func TestConflictIsRememberedAfterRestart(t *testing.T) {
+func TestNodeWithDivergedLogRefusesToRestart(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.makeLeader(0)
@@ -248,7 +248,7 @@ func TestConflictIsRememberedAfterRestart(t *testing.T) {
 
 		c.start(aheadHost)
 		if err := c.node(aheadHost).Err(); !errors.Is(err, transport.ErrConflict) {
-			c.t.Errorf("error after restarting = %v, want %v", err, transport.ErrConflict)
+			c.t.Errorf("error after restarting the diverged node = %v, want %v", err, transport.ErrConflict)
 		}
 	})
 }
@@ -283,7 +283,7 @@ func (c *cluster) revertLeader() (leader int, followers []int) {
 
 // A reverted leader must stop without taking any other node down, even if no new leader has been
 // elected. transport/conflict_internal_test.go covers its messages from an earlier term.
-func TestRevertedLeaderDoesNotStopOtherNodes(t *testing.T) {
+func TestRolledBackLeaderStopsWithoutHarmingOtherNodes(t *testing.T) {
 	t.Parallel()
 	for name, reconnect := range map[string]func(c *cluster, reverted int, healthy []int){
 		"the same term": func(c *cluster, _ int, healthy []int) {
@@ -309,7 +309,7 @@ func TestRevertedLeaderDoesNotStopOtherNodes(t *testing.T) {
 // A deposed leader with uncommitted entries installs a snapshot and is later re-elected. If a
 // follower's log ends within the range of those stale entries, it must not receive them or treat
 // them as a conflict.
-func TestStaleUncommittedEntriesDoNotCauseConflict(t *testing.T) {
+func TestLeadersStaleUncommittedEntriesDoNotHarmFollower(t *testing.T) {
 	t.Parallel()
 	const deposed = 0
 	tune := func(cfg *engine.Config) {

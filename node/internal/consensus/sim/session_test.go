@@ -13,7 +13,7 @@ import (
 
 // After two conflicts, a transaction that reads every key blocks all other writes. Session commands
 // and ticks don't modify keys, so the leader should still execute them.
-func TestSessionsAndTicksProceedWhileWritesAreHeld(t *testing.T) {
+func TestBlockingWritesDoesNotBlockSessionsOrClockTicks(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()
@@ -34,7 +34,7 @@ func TestSessionsAndTicksProceedWhileWritesAreHeld(t *testing.T) {
 			b := n.Group.NewBatch()
 			c.wantError(b.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}), consensus.ErrHeld)
 			if err := b.Add(&kv.Command{Op: kv.OpTick}); err != nil {
-				c.t.Errorf("adding a tick while writes are held: %v", err)
+				c.t.Errorf("a clock tick was rejected while a transaction was blocking writes: %v", err)
 			}
 
 			session, err := n.OpenSession(ctx)

@@ -79,7 +79,7 @@ func TestElectionSucceedsWithOneSlowDisk(t *testing.T) {
 // An election must not be interrupted by another, even if it takes longer than every timeout. The
 // slow nodes (the candidate, its voters or both) have been slow for a while, so none of them steps
 // aside.
-func TestSlowElectionTakesOneTerm(t *testing.T) {
+func TestSlowElectionIsNotInterruptedByAnother(t *testing.T) {
 	t.Parallel()
 	for _, slow := range []int{2, 3, 4} {
 		for _, roundTrip := range []time.Duration{0, 300 * ms} {
@@ -93,7 +93,7 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 				c.killHost(c.leader()) // raft's timers will fire one second into the election
 				c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
 				if got := c.term(); got != term+1 {
-					c.t.Errorf("term = %d, want %d", got, term+1)
+					c.t.Errorf("term after the slow failover = %d, want %d (one election)", got, term+1)
 				}
 			})
 		}
@@ -102,7 +102,7 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 
 // Two surviving voters out of five keep polling each other for support. Slow responses must not
 // increase the request rate.
-func TestSlowVoterIsNotFloodedWithPolls(t *testing.T) {
+func TestSlowVoterIsNotFloodedWithPreElectionPolls(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		c.setConditions(conditions{roundTrip: 600 * ms})
@@ -135,7 +135,7 @@ func TestLeadershipStabilisesWithSlowDisks(t *testing.T) {
 
 // All disks are equally slow, but the followers need only one write for entries that the leader
 // stored in two. The leader must not conclude that they are faster and step aside.
-func TestLeaderStaysIfAllDisksAreEquallySlow(t *testing.T) {
+func TestLeaderIsKeptIfAllDisksAreEquallySlow(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.kill(c.initialMembers()...)
@@ -173,7 +173,7 @@ func TestWritesSucceedUnderLoadWithSlowDisks(t *testing.T) {
 				clients.Go(func() {
 					start := time.Now()
 					if _, err := c.node(i%3).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
-						c.t.Errorf("write %d at %s: %v", i, nodeName(i%3), err)
+						c.t.Errorf("write %d on node %s failed: %v", i, nodeName(i%3), err)
 					}
 					longest.Store(max(longest.Load(), int64(time.Since(start))))
 				})
@@ -207,7 +207,7 @@ func TestBootstrapSucceedsWithSlowDisks(t *testing.T) {
 }
 
 // Peers must not flood a node with handshakes while it is loading its log.
-func TestSlowStartCausesFewHandshakes(t *testing.T) {
+func TestPeersDoNotFloodStartingNodeWithConnections(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		follower := c.followers()[0]
@@ -217,14 +217,14 @@ func TestSlowStartCausesFewHandshakes(t *testing.T) {
 		c.takeTraffic()
 		c.start(follower)
 		if dials, _ := c.takeTraffic(); dials > 30 {
-			c.t.Errorf("the nodes opened %d connections during the start, want at most 30", dials)
+			c.t.Errorf("the nodes opened %d connections while one follower was starting, want at most 30", dials)
 		}
 	})
 }
 
 // An earlier slow period must not delay replacing a leader whose disk hangs, even if there has been
 // no fast write since to show that the period is over.
-func TestHungDiskIsDetectedPromptlyAfterSlowPeriod(t *testing.T) {
+func TestEarlierSlownessDoesNotDelayDetectingHungDisk(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.setDiskLatency(2*time.Second, c.initialMembers()...)
@@ -240,7 +240,7 @@ func TestHungDiskIsDetectedPromptlyAfterSlowPeriod(t *testing.T) {
 }
 
 // If only the leader's disk gradually slows down, a faster node should take over.
-func TestLeaderStepsAsideIfOnlyItsDiskIsSlow(t *testing.T) {
+func TestLeaderStepsAsideIfItAloneHasSlowDisk(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -285,7 +285,7 @@ func TestLeaderStepsAsideAfterRepeatedDiskStalls(t *testing.T) {
 // The follower that would rank first by id has a slow disk. Electing it would take seconds, only
 // for it to step aside again. With five voters, two such nodes could pass leadership back and forth
 // for as long as their disks stay slow.
-func TestFollowerWithSlowDiskRanksLast(t *testing.T) {
+func TestElectionAvoidsFollowerWithSlowDisk(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		leader := c.leader()
@@ -303,7 +303,7 @@ func TestFollowerWithSlowDiskRanksLast(t *testing.T) {
 
 // An occasional slow write isn't worth an election, and neither are writes that stay under the disk
 // timeout.
-func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
+func TestLeaderIsKeptDespiteRareOrShortDiskDelays(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -338,7 +338,7 @@ func (c *cluster) makeLeaderStepAside() int {
 		c.put(old, "k", nil)
 	}
 	if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStalled) {
-		c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStalled", err)
+		c.t.Fatalf("leadership check after two slow disk writes: error = %v, want ErrDiskStalled", err)
 	}
 	return old
 }
@@ -368,7 +368,7 @@ func TestLeaderIsNotReelectedAfterSteppingAside(t *testing.T) {
 
 // The leader steps aside, but the faster nodes die before electing a replacement. When one returns,
 // the slow node has to participate again to form a majority.
-func TestLeaderThatSteppedAsideRejoinsMajority(t *testing.T) {
+func TestSlowFormerLeaderStillHelpsFormMajority(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		followers := c.followers()
@@ -403,7 +403,7 @@ func TestElectionSucceedsOnSlowNetwork(t *testing.T) {
 			time.Sleep(20 * time.Second) // wait for the liveness and spare connections to open
 			for _, i := range c.followers() {
 				if c.gauge(i, "dengine_node_liveness_connected") != 1 {
-					c.t.Errorf("%s has no liveness connection to its leader", nodeName(i))
+					c.t.Errorf("%s has no crash-detection connection to its leader", nodeName(i))
 				}
 			}
 
@@ -432,7 +432,7 @@ func TestMembershipChangesSucceedOnSlowNetwork(t *testing.T) {
 
 // The nodes share a CPU that is fast enough as long as there is a leader. They should be able to
 // recover from a four-second network outage or a full restart.
-func TestClusterRecoversWithSlowCPU(t *testing.T) {
+func TestClusterRecoversFromOutageDespiteSlowCPU(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		nodes   int
@@ -509,10 +509,10 @@ func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 
 				installed := strings.Contains(c.logs.String(), "Installed remote snapshot")
 				if want := kind == "snapshot"; installed != want {
-					c.t.Errorf("snapshot installed = %v, want %v", installed, want)
+					c.t.Errorf("follower caught up from a snapshot = %v, want %v", installed, want)
 				}
 				if sent > missing*12/10 {
-					c.t.Errorf("sent %d bytes to replicate %d, want at most 20%% overhead", sent, missing)
+					c.t.Errorf("sent %d bytes to replicate %d bytes of data, want at most 20%% overhead", sent, missing)
 				}
 			})
 		}

@@ -78,7 +78,7 @@ func TestLeaderStepsAsideIfItCannotReplicate(t *testing.T) {
 
 // In these cases commits stall or a follower receives no entries, but changing the leader would not
 // fix the problem.
-func TestLeaderStaysIfFailoverWouldNotHelp(t *testing.T) {
+func TestLeaderIsKeptIfFailoverWouldNotHelp(t *testing.T) {
 	t.Parallel()
 	for name, inject := range map[string]func(c *cluster, leader int, followers []int){
 		"one follower gets no entries": func(c *cluster, leader int, followers []int) {

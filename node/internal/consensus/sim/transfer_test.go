@@ -22,7 +22,7 @@ func (c *cluster) transferInBackground(leader, target int) <-chan error {
 
 // A transfer to an unsuitable target fails with an explanation and leaves the leader and term
 // unchanged.
-func TestTransferToUnsuitableTargetIsRejected(t *testing.T) {
+func TestLeadershipTransferToUnhealthyNodeIsRejected(t *testing.T) {
 	t.Parallel()
 	for reason, impair := range map[string]func(c *cluster, leader, target int){
 		"connect to member":    func(c *cluster, _, target int) { c.kill(target) },
@@ -69,7 +69,7 @@ func TestLeaderIsReelectedIfTransferTargetDies(t *testing.T) {
 
 // During the leader's shutdown, the transfer target crashes after requesting votes. The old leader
 // must stop waiting for the target, because the remaining voter needs its vote.
-func TestShutdownDoesNotWaitForDeadTransferTarget(t *testing.T) {
+func TestLeaderShutdownDoesNotWaitForCrashedSuccessor(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		followers := c.followers()
@@ -117,7 +117,7 @@ func TestLeaderIsReelectedIfTransferTargetNeverResponds(t *testing.T) {
 
 // A hung disk goes unnoticed until there is something to write, so a stopping leader may pick that
 // follower as its successor. It should then fall back to the other follower.
-func TestTransferFallsBackToHealthyFollower(t *testing.T) {
+func TestLeadershipTransferFallsBackToHealthyFollower(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -132,7 +132,7 @@ func TestTransferFallsBackToHealthyFollower(t *testing.T) {
 		c.must(c.stop(leader))
 
 		if len(c.logged("transfer target did not take over as leader")) == 0 {
-			c.t.Error("the leader never tried the follower with the hung disk")
+			c.t.Error("the leader never tried to transfer leadership to the follower with the hung disk")
 		}
 		if role := c.node(healthy).Group.Report().Role; role != healthcheck.RoleLeader {
 			c.t.Errorf("healthy follower's role after the shutdown = %s, want leader", role)
@@ -146,7 +146,7 @@ func TestTransferFallsBackToHealthyFollower(t *testing.T) {
 
 // While slow followers are busy with writes, their latest acknowledgements are too old to qualify
 // them for a transfer. A stopping leader must check again after its last write.
-func TestBusyLeaderTransfersToSlowFollower(t *testing.T) {
+func TestBusyLeaderFindsSuccessorAmongSlowFollowers(t *testing.T) {
 	t.Parallel()
 	for busy := 2 * time.Second; busy < 2600*ms; busy += 200 * ms {
 		run(t, fmt.Sprint("busy=", busy), options{net: lan}, func(c *cluster) {
@@ -166,7 +166,7 @@ func TestBusyLeaderTransfersToSlowFollower(t *testing.T) {
 			c.must(<-written)
 
 			if strings.Contains(c.logs.String(), membership.ErrNoMajority.Error()) {
-				c.t.Error("the leader did not find a transfer target")
+				c.t.Error("the leader shut down without finding a follower to take over")
 			}
 		})
 	}
@@ -174,7 +174,7 @@ func TestBusyLeaderTransfersToSlowFollower(t *testing.T) {
 
 // raft doesn't ask the target to take over until in-flight writes are on disk. This wait must not
 // force the old leader into an election, or a removal that keeps being retried would starve writes.
-func TestTransferWaitsForASlowWrite(t *testing.T) {
+func TestLeadershipTransferWaitsForSlowWrite(t *testing.T) {
 	t.Parallel()
 	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
 	for fsync, elections := range map[time.Duration]uint64{1500 * ms: 1, 2200 * ms: 0} { // raft gives up after 2 s
@@ -196,7 +196,7 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 				c.t.Errorf("TransferLeadership returned %v, want success = %v", err, wantSuccess)
 			}
 			if got := c.term() - term; got != elections {
-				c.t.Errorf("the transfer caused %d elections, want %d", got, elections)
+				c.t.Errorf("the leadership transfer caused %d elections, want %d", got, elections)
 			}
 		})
 	}
@@ -205,7 +205,7 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 // When raft abandons a transfer, it can leave a request in the target's single-slot replication
 // queue. A second transfer would block on that queue, and if the term ended in the meantime, raft
 // would reject writes forever.
-func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
+func TestTwoFailedLeadershipTransfersDoNotBlockWrites(t *testing.T) {
 	t.Parallel()
 	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
 	simulate(t, options{net: lan, tune: longDiskTimeout}, func(c *cluster) {
@@ -229,7 +229,7 @@ func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
 }
 
 // A stopping leader must not transfer leadership to a node that is also stopping.
-func TestTransferSkipsStoppingNode(t *testing.T) {
+func TestLeadershipTransferSkipsNodeThatIsShuttingDown(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -262,7 +262,7 @@ func (c *cluster) checkStopsPromptly(stopped <-chan error) {
 }
 
 // The last node to shut down must not wait for a peer that stopped earlier and missed a write.
-func TestLastNodeStopsImmediately(t *testing.T) {
+func TestLastRunningNodeShutsDownWithoutWaitingForPeers(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -290,7 +290,7 @@ func TestClusterShutdownDoesNotWaitForNewLeader(t *testing.T) {
 
 // Voters elect a transfer target even while they are in contact with the leader. The leader must
 // therefore stop being primary without waiting to hear the result.
-func TestTransferLeavesOnePrimary(t *testing.T) {
+func TestLeaderGivesUpLeaseWhenTransferringLeadership(t *testing.T) {
 	t.Parallel()
 	run(t, "three nodes", options{}, func(c *cluster) {
 		leader := c.leader()
@@ -315,7 +315,7 @@ func TestTransferLeavesOnePrimary(t *testing.T) {
 }
 
 // Even if TimeoutNow returns an error, the target may have received it and go on to win.
-func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
+func TestLeaderGivesUpLeaseEvenIfTimeoutNowReplyIsLost(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
 		leader := c.leader()

@@ -22,14 +22,14 @@ func (c *cluster) depose(old int) (next int) {
 	c.fakeCrash(old)
 	c.mustWrite(failoverLimit, "without the old leader")
 	if !c.node(old).Group.Report().Primary {
-		c.t.Fatal("the old leader noticed too early that it was deposed")
+		c.t.Fatal("test setup: the old leader already knows that it was deposed, want it unaware")
 	}
 	return c.leader()
 }
 
 // If a callback runs against a deposed leader's stale state, its writes, errors and panics must all
 // be discarded.
-func TestUpdateOnDeposedLeaderDiscardsStaleOutcome(t *testing.T) {
+func TestDeposedLeaderRerunsTransactionThatReadStaleData(t *testing.T) {
 	t.Parallel()
 	read := func(tx *txn.Tx) string {
 		value, _ := tx.Get("k")
@@ -89,7 +89,7 @@ func TestUpdateOnDeposedLeaderDiscardsStaleOutcome(t *testing.T) {
 				return err
 			})
 			if !ran.Load() {
-				c.t.Error("the callback did not run against the stale state")
+				c.t.Error("test setup: the transaction did not run on the deposed leader's stale data")
 			}
 
 			c.heal()
@@ -98,7 +98,7 @@ func TestUpdateOnDeposedLeaderDiscardsStaleOutcome(t *testing.T) {
 				c.t.Errorf("Update returned %v, want nil or the callback's error", err)
 			}
 			if seen != "new" {
-				c.t.Errorf("the callback last read %q, want %q", seen, "new")
+				c.t.Errorf("the transaction's final attempt read %q, want %q", seen, "new")
 			}
 
 			got, err := c.get(next, "copy", linearizable)
@@ -112,7 +112,7 @@ func TestUpdateOnDeposedLeaderDiscardsStaleOutcome(t *testing.T) {
 
 // A deposed leader may still hold a stored result that the cluster replaced after the idempotency
 // window expired.
-func TestDeposedLeaderDoesNotReturnStaleStoredResult(t *testing.T) {
+func TestDeposedLeaderDoesNotAnswerRetryWithStaleResult(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
 		cfg.IdempotencyWindow = time.Second
@@ -141,13 +141,13 @@ func TestDeposedLeaderDoesNotReturnStaleStoredResult(t *testing.T) {
 		})
 
 		if got, err := send(old, "third"); err == nil {
-			c.t.Errorf("the deposed leader returned %q, want an error", got)
+			c.t.Errorf("the deposed leader answered a retried request with %q, want an error", got)
 		}
 	})
 }
 
 // If the state was up to date, a panic in the callback propagates to the caller.
-func TestUpdateOnLeaderPropagatesPanic(t *testing.T) {
+func TestPanicInTransactionOnLeaderReachesCaller(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 1}, func(c *cluster) {
 		defer func() {
@@ -160,7 +160,7 @@ func TestUpdateOnLeaderPropagatesPanic(t *testing.T) {
 }
 
 // An Update that commits on the leader doesn't need a separate confirmation round.
-func TestUpdateOnLeaderSkipsConfirmationRound(t *testing.T) {
+func TestWriteTransactionOnLeaderSkipsReadIndexRound(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
@@ -176,7 +176,7 @@ func TestUpdateOnLeaderSkipsConfirmationRound(t *testing.T) {
 		}
 
 		if rounds := c.readRounds(leader) - before; rounds != 0 {
-			c.t.Errorf("the updates took %d confirmation rounds, want 0", rounds)
+			c.t.Errorf("write transactions on the leader needed %d read-index rounds, want 0", rounds)
 		}
 	})
 }

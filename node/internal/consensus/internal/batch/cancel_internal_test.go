@@ -30,6 +30,6 @@ func TestCancelledProposalFreesItsBuffer(t *testing.T) {
 		t.Errorf("cancelled proposal still holds a %d-byte buffer, want nil", len(pr.encoded))
 	}
 	if got := p.pendingBytes.Load(); got != 0 {
-		t.Errorf("pending bytes = %d, want 0", got)
+		t.Errorf("bytes pending after the only proposal was cancelled = %d, want 0", got)
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // A command that some member cannot decode must never reach the log, whether it is proposed alone
 // or in a batch.
-func TestUnreadableCommandsAreRejected(t *testing.T) {
+func TestCommandIsRejectedIfAnyMemberCannotDecodeIt(t *testing.T) {
 	t.Parallel()
 	errUnreadable := errors.New("n2 is running an older version")
 	name := kv.Command{Op: kv.OpMemberName, Key: []byte("n4")}
@@ -30,13 +30,13 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 
 	for method, err := range map[string]error{"Propose": singleErr, "ProposeAll": batchErr} {
 		if !errors.Is(err, errUnreadable) {
-			t.Errorf("%s error = %v, want the error from CheckFormat", method, err)
+			t.Errorf("%s with a command that a member cannot decode: error = %v, want the error from CheckFormat", method, err)
 		}
 		if !errors.Is(err, outcome.ErrNotApplied) {
-			t.Errorf("%s error = %v, want ErrNotApplied", method, err)
+			t.Errorf("%s with a command that a member cannot decode: error = %v, want ErrNotApplied", method, err)
 		}
 	}
 	if len(p.queue) > 0 {
-		t.Error("an unreadable command was queued, want an empty queue")
+		t.Error("the proposer queued a command that a member cannot decode, want an empty queue")
 	}
 }

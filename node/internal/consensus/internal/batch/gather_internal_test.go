@@ -7,7 +7,7 @@ import (
 
 // Batching never exceeds the command or size limit. A proposal that is too large by itself gets its
 // own entry.
-func TestGatherRespectsEntryLimits(t *testing.T) {
+func TestBatchedProposalsRespectSizeAndCountLimits(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		counts, sizes []int
@@ -40,14 +40,14 @@ func TestGatherRespectsEntryLimits(t *testing.T) {
 			}
 
 			if overflow != nil || len(p.queue) > 0 {
-				t.Error("proposals remain after the last entry, want none")
+				t.Error("proposals are still queued after all expected log entries were built, want none")
 			}
 		})
 	}
 }
 
 // The clock restarts at the first entry of each term.
-func TestTermClockRestartsEachTerm(t *testing.T) {
+func TestLeadersElapsedTimeRestartsAtZeroEachTerm(t *testing.T) {
 	t.Parallel()
 	var c termClock
 	base := time.Now()

@@ -2,7 +2,7 @@ package election
 
 import "testing"
 
-func TestBacklogMeterIgnoresRecentEntries(t *testing.T) {
+func TestBriefDelayInApplyingEntriesDoesNotCountAsLag(t *testing.T) {
 	const entriesPerTick = 1000
 	for _, tc := range []struct {
 		name        string
@@ -21,7 +21,7 @@ func TestBacklogMeterIgnoresRecentEntries(t *testing.T) {
 			}
 
 			if got := m.lagging.Load(); got != tc.want {
-				t.Errorf("lagging = %v, want %v", got, tc.want)
+				t.Errorf("state machine reported as lagging = %v, want %v", got, tc.want)
 			}
 		})
 	}

@@ -20,7 +20,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestRankOrder(t *testing.T) {
+func TestCandidatesAreRankedByLogThenHealthThenID(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		a, b Rank
@@ -41,7 +41,7 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "b", Index: 1, DiskStall: time.Second}, Rank{ID: "a"}, true},
 	} {
 		if got := tc.a.outranks(tc.b); got != tc.want {
-			t.Errorf("%+v outranks %+v = %v, want %v", tc.a, tc.b, got, tc.want)
+			t.Errorf("(%+v).outranks(%+v) = %v, want %v", tc.a, tc.b, got, tc.want)
 		}
 	}
 }
@@ -146,14 +146,14 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	start := time.Now()
 	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.WaitTimeout {
-		t.Error("poll blocked on a hung voter whose support was not needed")
+		t.Error("the pre-election poll waited for a hung voter even though its answer was not needed")
 	}
 	return supporters
 }
 
 // Voters that don't support the election are ignored, both when counting the majority and when
 // comparing ranks.
-func TestCheckSupport(t *testing.T) {
+func TestVoterCampaignsOnlyIfItIsBestOfAMajority(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
 	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
@@ -184,7 +184,7 @@ func TestCheckSupport(t *testing.T) {
 			got := checkSupport(self, len(supporters), supporters, len(tc.others)+1, idAsName)
 
 			if got.retryAfter != tc.retryAfter {
-				t.Errorf("retry delay = %v, want %v (reason: %q)", got.retryAfter, tc.retryAfter, got.reason)
+				t.Errorf("delay before the next election attempt = %v, want %v (reason: %q)", got.retryAfter, tc.retryAfter, got.reason)
 			}
 			if allowed, want := got.reason == "", tc.retryAfter == proceed; allowed != want {
 				t.Errorf("election allowed = %t, want %t (reason: %q)", allowed, want, got.reason)
@@ -250,7 +250,7 @@ func TestVoterAwaitsOneCandidateAtATime(t *testing.T) {
 			time.Sleep(step.after)
 			e.recordCandidate(Rank{ID: step.voter, MayWin: step.mayWin})
 			if got := e.awaitedCandidate(); got != step.want {
-				t.Errorf("step %d: awaited candidate = %q, want %q", i, got, step.want)
+				t.Errorf("step %d: the voter is waiting for candidate %q, want %q", i, got, step.want)
 			}
 		}
 	})
@@ -259,7 +259,7 @@ func TestVoterAwaitsOneCandidateAtATime(t *testing.T) {
 // After two candidates that can't reach each other split the vote, only the higher-ranked one is
 // supported in the next election, regardless of which reported or lost first. A voter with a longer
 // log than both doesn't have to wait.
-func TestHigherRankedCandidateIsPreferredAfterSplitVote(t *testing.T) {
+func TestVoterBacksBetterCandidateAfterSplitVote(t *testing.T) {
 	t.Parallel()
 	better, worse, longest := Rank{ID: "a"}, Rank{ID: "b"}, Rank{ID: "c", Index: 1}
 	for _, order := range [][]Rank{{better, worse}, {worse, better}} {
@@ -275,7 +275,7 @@ func TestHigherRankedCandidateIsPreferredAfterSplitVote(t *testing.T) {
 			check := func(when string, voter Rank, want bool) {
 				t.Helper()
 				if got := !e.prefersOtherCandidate(voter); got != want {
-					t.Errorf("%s: support for %s = %t, want %t (%s reported first)", when, voter.ID, got, want, order[0].ID)
+					t.Errorf("%s: voter supports candidate %s = %t, want %t (it heard from %s first)", when, voter.ID, got, want, order[0].ID)
 				}
 			}
 

@@ -35,7 +35,7 @@ func (f *Forwarder) timeWrite(c *kv.Command, token LockToken) time.Duration {
 	return time.Since(start)
 }
 
-func TestHoldBlocksOnlyOverlappingWrites(t *testing.T) {
+func TestRangeLockBlocksOnlyWritesToItsKeys(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		write *kv.Command
@@ -54,7 +54,7 @@ func TestHoldBlocksOnlyOverlappingWrites(t *testing.T) {
 			f.holdPrefix("p/")
 
 			if got, want := f.IsHeld(tc.write), tc.want > 0; got != want {
-				t.Errorf("%s: IsHeld = %t, want %t", name, got, want)
+				t.Errorf("%s: write is blocked by the range lock = %t, want %t", name, got, want)
 			}
 			if got := f.timeWrite(tc.write, 0); got != tc.want {
 				t.Errorf("%s: write was delayed by %v, want %v", name, got, tc.want)
@@ -63,7 +63,7 @@ func TestHoldBlocksOnlyOverlappingWrites(t *testing.T) {
 	}
 }
 
-func TestCommitReleasesHold(t *testing.T) {
+func TestTransactionReleasesItsRangeLockOnCommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newIdleLeader()
@@ -74,17 +74,17 @@ func TestCommitReleasesHold(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 
 		if got := f.timeWrite(put("q/a"), resp.Token); got != 0 {
-			t.Errorf("transaction with its own hold waited %v for another hold, want no wait", got)
+			t.Errorf("a transaction that owns a range lock waited %v for another transaction's lock, want no wait", got)
 		}
 		if got := <-held; got != 20*time.Millisecond {
-			t.Errorf("held write waited %v, want 20ms", got)
+			t.Errorf("a write to a locked range waited %v, want 20ms (until the lock's owner commits)", got)
 		}
 	})
 }
 
 // Writes must make progress even if transactions in several queues keep requesting overlapping
 // holds and never commit.
-func TestHoldsBlockWritesAtMostHalfTheTime(t *testing.T) {
+func TestRangeLocksBlockWritesAtMostHalfTheTime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := newIdleLeader()
@@ -101,7 +101,7 @@ func TestHoldsBlockWritesAtMostHalfTheTime(t *testing.T) {
 		for time.Now().Before(end) {
 			waited := f.timeWrite(put("p/a"), 0)
 			if waited > maxLockDuration {
-				t.Errorf("write waited %v, want at most %v", waited, maxLockDuration)
+				t.Errorf("a write to a locked range waited %v, want at most %v", waited, maxLockDuration)
 			}
 			total += waited
 			time.Sleep(time.Millisecond)
@@ -115,7 +115,7 @@ func TestHoldsBlockWritesAtMostHalfTheTime(t *testing.T) {
 }
 
 // A transaction must see all the writes that were proposed before its hold started.
-func TestHoldWaitsForInFlightWrites(t *testing.T) {
+func TestRangeLockWaitsForInFlightWrites(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const commit = 30 * time.Millisecond
@@ -126,15 +126,15 @@ func TestHoldWaitsForInFlightWrites(t *testing.T) {
 
 		start := time.Now()
 		if resp := f.holdPrefix("p/"); !resp.HasHold {
-			t.Error("lock was granted without a hold, want one")
+			t.Error("the granted lock does not block other writes (HasHold = false), want it to")
 		}
 		if got := time.Since(start); got != commit {
-			t.Errorf("lock was granted after %v, want %v (one commit)", got, commit)
+			t.Errorf("lock was granted after %v, want %v (when the in-flight write commits)", got, commit)
 		}
 	})
 }
 
-func TestHoldRequestsBackOffExponentially(t *testing.T) {
+func TestRequestsForRangeLocksBackOffExponentially(t *testing.T) {
 	t.Parallel()
 	txn := &kv.Txn{Checks: []kv.Check{{Range: kv.Range{Key: "a"}}}}
 	for _, tc := range []struct {
@@ -160,12 +160,13 @@ func TestHoldRequestsBackOffExponentially(t *testing.T) {
 		}
 
 		if string(got) != tc.want {
-			t.Errorf("run time %v, granted=%t: hold requests = %s, want %s", tc.elapsed, tc.granted, got, tc.want)
+			t.Errorf("transaction taking %v (locks granted: %t): attempts = %s, want %s (H marks a request for a range lock)",
+				tc.elapsed, tc.granted, got, tc.want)
 		}
 	}
 }
 
-func TestSpanSetMatchesItsRanges(t *testing.T) {
+func TestMergedKeyRangesCoverSameKeysAsOriginals(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	key := func() (k string) {

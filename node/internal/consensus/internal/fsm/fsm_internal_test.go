@@ -25,10 +25,10 @@ func TestUnreadableEntryHaltsStateMachine(t *testing.T) {
 	out = append(out, f.Apply(&raft.Log{Index: 4, Term: 1, Data: put("c")}))
 
 	if cause == nil {
-		t.Error("fatal was not called for the unreadable entry")
+		t.Error("the state machine did not report a fatal error for an unreadable log entry")
 	}
 	if err := out[0].(ApplyResult).Err; err != nil {
-		t.Errorf("valid entry before the unreadable one failed: %v", err)
+		t.Errorf("applying the valid entry that precedes the unreadable one: %v", err)
 	}
 	for i, o := range out[1:] {
 		if o.(ApplyResult).Err == nil {
@@ -40,15 +40,15 @@ func TestUnreadableEntryHaltsStateMachine(t *testing.T) {
 		t.Error("Snapshot succeeded after an unreadable entry, want an error")
 	}
 	if got := f.Len(); got != 1 {
-		t.Errorf("state has %d keys, want 1", got)
+		t.Errorf("the halted state machine has %d keys, want 1", got)
 	}
 	if got := f.Index.Load(); got != 1 {
-		t.Errorf("applied index = %d, want 1", got)
+		t.Errorf("applied index of the halted state machine = %d, want 1", got)
 	}
 }
 
 // Await must not miss an index that is applied just as it starts waiting.
-func TestAwaitDoesNotMissWakeups(t *testing.T) {
+func TestWaitingForAppliedIndexNeverMissesWakeup(t *testing.T) {
 	t.Parallel()
 	f := New(func(err error) { t.Error(err) })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

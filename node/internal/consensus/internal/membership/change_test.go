@@ -32,7 +32,7 @@ func set(ids ...string) map[string]bool {
 // replacement is node b after its data directory has been wiped.
 var replacement = membership.Server{ID: "NEW", Attributes: membership.Attributes{Name: "b", Raft: "b:1"}}
 
-func TestNext(t *testing.T) {
+func TestLeaderChoosesCorrectNextMembershipChange(t *testing.T) {
 	t.Parallel()
 	anyName := func(string) bool { return true }
 	moved := membership.Server{ID: "B", Attributes: membership.Attributes{Name: "b", Raft: "elsewhere:1"}}
@@ -98,13 +98,13 @@ func TestNext(t *testing.T) {
 			tc.state.HasExpectedAddr = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
 
 			if got := membership.Next(tc.state); got.String() != tc.want {
-				t.Errorf("Next() = %q, want %q", got, tc.want)
+				t.Errorf("next membership change = %q, want %q", got, tc.want)
 			}
 		})
 	}
 }
 
-func TestRemoval(t *testing.T) {
+func TestMemberIsRemovedOnlyWhenSafe(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name      string
@@ -145,7 +145,7 @@ func TestRemoval(t *testing.T) {
 	}
 }
 
-func TestFirstStep(t *testing.T) {
+func TestEmptyNodeDecidesToBootstrapJoinOrWait(t *testing.T) {
 	t.Parallel()
 	names := []string{"a", "b", "c"}
 	directory := func(name, cluster string, names ...string) membership.Directory {
@@ -192,20 +192,20 @@ func TestFirstStep(t *testing.T) {
 			step, reason := membership.FirstStep(empty(tc.self), responses, true)
 
 			if step != tc.want {
-				t.Errorf("step = %d, want %d", step, tc.want)
+				t.Errorf("empty node's startup action = %d, want %d", step, tc.want)
 			}
 			if !strings.Contains(reason, tc.reason) {
-				t.Errorf("reason = %q, want it to contain %q", reason, tc.reason)
+				t.Errorf("reason for the startup action = %q, want it to contain %q", reason, tc.reason)
 			}
 		})
 	}
 
 	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Bootstrap {
-		t.Errorf("single-node cluster: step = %d (reason: %q), want Bootstrap", step, reason)
+		t.Errorf("single-node cluster: startup action = %d (reason: %q), want Bootstrap", step, reason)
 	}
 }
 
-func TestCheckHello(t *testing.T) {
+func TestHandshakeRejectsWrongClusterOrRecipient(t *testing.T) {
 	t.Parallel()
 	self := membership.Self{Cluster: "c", ID: "m1", Name: "a"}
 	from := membership.Self{Cluster: "c", ID: "m2", Name: "b"}
@@ -231,13 +231,13 @@ func TestCheckHello(t *testing.T) {
 				t.Errorf("CheckHello() error = %v, want %v", err, tc.want)
 			}
 			if adopt != tc.adopt {
-				t.Errorf("adopted cluster = %q, want %q", adopt, tc.adopt)
+				t.Errorf("cluster ID adopted from the handshake = %q, want %q", adopt, tc.adopt)
 			}
 		})
 	}
 }
 
-func TestAddressRoundTrip(t *testing.T) {
+func TestEncodedMemberAddressRoundTrips(t *testing.T) {
 	t.Parallel()
 	for _, s := range []membership.Server{
 		{ID: "m1", Attributes: membership.Attributes{Name: "a", Raft: "a:1", HTTP: "a:2", Health: "a:3"}},

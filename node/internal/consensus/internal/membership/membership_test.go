@@ -48,7 +48,7 @@ var runs = flag.Int("runs", 10_000, "number of random event sequences to simulat
 
 // No sequence of faults and membership changes may lose a write. "make fuzz" runs ten times as many
 // sequences.
-func TestRandomEventsNeverLoseWrites(t *testing.T) {
+func TestRandomFaultsAndMembershipChangesLoseNoWrites(t *testing.T) {
 	t.Parallel()
 	counts, traces := explore(allRules(), *runs, 600)
 	for _, kind := range slices.Sorted(maps.Keys(counts)) {
@@ -57,7 +57,7 @@ func TestRandomEventsNeverLoseWrites(t *testing.T) {
 }
 
 // Disabling any one group of rules must cause the model to find a violation.
-func TestEveryRuleIsNeeded(t *testing.T) {
+func TestDisablingAnyMembershipRuleBreaksAnInvariant(t *testing.T) {
 	t.Parallel()
 	for name, disable := range map[string]func(*rules){
 		"members are identified by name": func(r *rules) {
@@ -105,7 +105,7 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 					return
 				}
 			}
-			t.Error("model found no violation with this rule disabled, want at least one")
+			t.Error("no simulated run broke an invariant with this membership rule disabled, want at least one")
 		})
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-func TestHandshakeChecksClusterAndKey(t *testing.T) {
+func TestHandshakeVerifiesClusterIDAndSecretKey(t *testing.T) {
 	t.Parallel()
 	// Generations increase with the cluster ID in alphabetical order.
 	cluster := func(id, key string) datadir.Predecessor {
@@ -106,7 +106,7 @@ func TestHandshakeChecksClusterAndKey(t *testing.T) {
 				t.Errorf("handshake failed: %v", err)
 			}
 			if successor != tt.successor {
-				t.Errorf("successor reported to the caller = %q, want %q", successor, tt.successor)
+				t.Errorf("the dialling node was told that its cluster is superseded by %q, want %q", successor, tt.successor)
 			}
 			if tt.acceptor == nil && a.Node.Identity().KeyFor("c") != "k" {
 				t.Error("the new node did not receive the cluster key")
@@ -119,7 +119,7 @@ func lineage(all ...datadir.Predecessor) []datadir.Predecessor { return all }
 
 // A process that takes over a known member's address must not be able to obtain the key by posing
 // as a new node.
-func TestKeyIsSentToNewNodesOnly(t *testing.T) {
+func TestClusterSecretIsSentOnlyToNewNodes(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	startRaft(a, testHandlers())
@@ -135,14 +135,14 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 			t.Errorf("handshake error = %v, want %v", err, want)
 		}
 		if gotKey, wantKey := a.Node.Identity().KeyFor("c") != "", want == nil; gotKey != wantKey {
-			t.Errorf("acceptor received the key = %v, want %v", gotKey, wantKey)
+			t.Errorf("listening node received the cluster key = %v, want %v", gotKey, wantKey)
 		}
 	}
 }
 
 // A caller that knows the key may be a former member, so a node should only accept incarnation
 // hints if it asked for the key. The hints include one for the caller itself.
-func TestOnlyNewNodesAcceptIncarnationHints(t *testing.T) {
+func TestOnlyNewNodesAcceptUnverifiedRestartHistories(t *testing.T) {
 	t.Parallel()
 	for _, isNew := range []bool{true, false} {
 		a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -174,13 +174,13 @@ func TestOnlyNewNodesAcceptIncarnationHints(t *testing.T) {
 		_, hasHint := a.Incarnations.Stored.Hints["b"]
 		a.Incarnations.mu.Unlock()
 		if hasHint != isNew {
-			t.Errorf("hint stored = %v, want %v (only a new node should accept hints)", hasHint, isNew)
+			t.Errorf("node stored a peer's unverified restart history = %v, want %v (only a new node should)", hasHint, isNew)
 		}
 	}
 }
 
 // A proof from one connection must not be valid on another.
-func TestProofsCannotBeReplayed(t *testing.T) {
+func TestHandshakeCredentialsCannotBeReplayed(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	h := Hello{Cluster: "c", Member: "b", To: "a"}

@@ -14,7 +14,7 @@ import (
 
 // Every message must appear in the table in DESIGN.md, because that table drives
 // TestRaftPortEnforcesDocumentedPermissions.
-func TestEveryMessageIsDocumented(t *testing.T) {
+func TestDesignDocListsEveryPeerMessageType(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("DESIGN.md")
 	if err != nil {
@@ -97,7 +97,7 @@ func TestRemovingMemberClosesItsConnections(t *testing.T) {
 
 // A removed node is allowed to open an RPC connection, but must not be able to switch it to another
 // stream kind.
-func TestRemovedNodeCannotSwitchStreamKind(t *testing.T) {
+func TestRemovedNodeCannotRepurposeItsRPCConnection(t *testing.T) {
 	t.Parallel()
 	a, b := openPortPair(t)
 	a.Node.(*fakeNode).remove("b")
@@ -115,7 +115,7 @@ func TestRemovedNodeCannotSwitchStreamKind(t *testing.T) {
 
 // RPCs and raft should use spare connections instead of dialling, and each RPC should return its
 // connection to the pool.
-func TestSpareConnectionsAreReused(t *testing.T) {
+func TestIdlePeerConnectionsAreReused(t *testing.T) {
 	t.Parallel()
 	a, b := openPortPair(t)
 	if !b.Refill(t.Context(), []string{"a"}, harness.WaitTimeout) {
@@ -146,6 +146,6 @@ func TestSpareConnectionsAreReused(t *testing.T) {
 	defer accepted.Close()
 
 	if !a.HasRaftStreamsFrom(Process{"b", "2"}) {
-		t.Error("HasRaftStreamsFrom = false after raft took over a spare connection, want true")
+		t.Error("a pooled connection that raft reused is not tracked as a Raft connection")
 	}
 }

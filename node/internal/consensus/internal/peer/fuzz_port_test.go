@@ -81,7 +81,7 @@ func FuzzRaftPort(f *testing.F) {
 			t.Fatalf("input %q: reading the challenge: %v", in, err)
 		}
 		if c.NeedsKey {
-			t.Fatalf("input %q: the node asked for the key, but it already has one", in)
+			t.Fatalf("input %q: the node asked for the cluster key, but it already has one", in)
 		}
 		if responses.Len() == 0 {
 			return
@@ -152,7 +152,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	switch kind {
 	case StreamLiveness:
 		if responses.Len() > 0 {
-			t.Errorf("response on a liveness connection: got %q, want none", out)
+			t.Errorf("the node sent %q on a crash-detection connection, want no data", out)
 		}
 
 	case StreamTerm:

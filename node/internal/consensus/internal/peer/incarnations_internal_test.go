@@ -19,7 +19,7 @@ func newHistory(number uint64, ids string) incarnationHistory {
 
 // A peer must be rejected as an older copy if its history does not extend the one that it reported
 // earlier.
-func TestOlderCopyIsDetected(t *testing.T) {
+func TestRestartHistoryRevealsOutdatedDataDir(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		earlier   []incarnationHistory
@@ -49,7 +49,7 @@ func TestOlderCopyIsDetected(t *testing.T) {
 				wantErr = ErrOlderCopy
 			}
 			if err := incarnations.record("n2", "name", history, true); !errors.Is(err, wantErr) {
-				t.Errorf("%s: record(%+v) = %v, want %v", name, history, err, wantErr)
+				t.Errorf("%s: recording restart history %+v: error = %v, want %v", name, history, err, wantErr)
 			}
 		}
 	}
@@ -112,7 +112,7 @@ const manyStarts = 2*recentIncarnations + 1
 
 // No matter how often either is restarted, a peer must reject an older copy and accept the
 // up-to-date directory.
-func TestOlderCopyIsDetectedAfterManyRestarts(t *testing.T) {
+func TestOutdatedDataDirIsDetectedAfterManyRestarts(t *testing.T) {
 	t.Parallel()
 	peer := newTestDir(t)
 	newest := newTestDir(t)
@@ -127,14 +127,14 @@ func TestOlderCopyIsDetectedAfterManyRestarts(t *testing.T) {
 
 	newest.start(manyStarts)
 	if err := peer.record("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
-		t.Errorf("a history without the known incarnation: error = %v, want %v", err, errHistoryChanged)
+		t.Errorf("recording a restart history that omits the peer's last known start: error = %v, want %v", err, errHistoryChanged)
 	}
 	peer.checkHandshake(nil, "the up-to-date directory after many starts", newest)
 }
 
 // A peer that has missed many restarts cannot tell whether a relayed history extends the one that
 // it knows, so it must check the member's directory against both.
-func TestOlderCopyIsDetectedDespiteGapInRelayedHistory(t *testing.T) {
+func TestGapInRestartHistoryDoesNotHideOutdatedDataDir(t *testing.T) {
 	t.Parallel()
 	peer := newTestDir(t)
 	newest := newTestDir(t)
@@ -162,7 +162,7 @@ func TestOlderCopyIsDetectedDespiteGapInRelayedHistory(t *testing.T) {
 
 // A newly joined node must not store an incarnation that contradicts a hint, even after both nodes
 // have restarted.
-func TestIncarnationHintSurvivesRestart(t *testing.T) {
+func TestNewNodePersistsItsPeersRestartHistories(t *testing.T) {
 	t.Parallel()
 	joined := newTestDir(t)
 	newest := newTestDir(t)
@@ -182,7 +182,7 @@ func TestIncarnationHintSurvivesRestart(t *testing.T) {
 
 // Incarnation IDs are pruned once no member needs them. A peer with an outdated directory may still
 // ask for a pruned ID, and should accept the node anyway.
-func TestOldIncarnationsArePruned(t *testing.T) {
+func TestOldRestartRecordsArePruned(t *testing.T) {
 	t.Parallel()
 	peer := newTestDir(t)
 	d := newTestDir(t)
@@ -195,14 +195,14 @@ func TestOldIncarnationsArePruned(t *testing.T) {
 	d.start(1)
 
 	if got, want := len(d.Stored.IDs), recentIncarnations+1; got != want {
-		t.Errorf("%d incarnation IDs remain after pruning, want %d", got, want)
+		t.Errorf("%d restart records remain after pruning, want %d", got, want)
 	}
 	peer.checkHandshake(nil, "a directory that has forgotten the known incarnation", d)
 }
 
 // A peer must be rejected if its incarnation cannot be saved, and the save must be retried on its
 // next connection.
-func TestPeerIsRejectedIfIncarnationCannotBeSaved(t *testing.T) {
+func TestPeerIsRejectedIfItsRestartCannotBeRecorded(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "d")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -218,12 +218,12 @@ func TestPeerIsRejectedIfIncarnationCannotBeSaved(t *testing.T) {
 
 	for range 2 {
 		if err := s.record("n2", "name", newHistory(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
-			t.Errorf("record with a missing data directory = %v, want an error other than ErrOlderCopy", err)
+			t.Errorf("recording a peer's restart after the data directory was deleted: error = %v, want an error other than ErrOlderCopy", err)
 		}
 	}
 }
 
-func TestDamagedIncarnationsFileIsReported(t *testing.T) {
+func TestErrorForCorruptRestartHistoryNamesTheFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), IncarnationsFile)
 	if err := os.WriteFile(path, nil, 0o600); err != nil {

@@ -7,7 +7,7 @@ import (
 
 // If a member is removed during a handshake, its incarnation is recorded with an empty name. That
 // must not erase the stored name.
-func TestRemovedMemberNameIsRemembered(t *testing.T) {
+func TestNodeRemembersNameOfRemovedMember(t *testing.T) {
 	s, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), "own")
 	if err != nil {
 		t.Fatal(err)
@@ -20,6 +20,6 @@ func TestRemovedMemberNameIsRemembered(t *testing.T) {
 	}
 
 	if !s.KnowsName("n3") {
-		t.Error("KnowsName(n3) = false after recording an empty name, want true")
+		t.Error("the node forgot the name n3 when that member was recorded again without a name")
 	}
 }

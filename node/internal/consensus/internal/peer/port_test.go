@@ -123,7 +123,7 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 
 // A liveness connection should report the acceptor's incarnation, carry no data, and close when the
 // port does.
-func TestLivenessStreamClosesWithPort(t *testing.T) {
+func TestClosingRaftPortDisconnectsMonitoringPeers(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -138,7 +138,7 @@ func TestLivenessStreamClosesWithPort(t *testing.T) {
 	}
 	defer c.Close()
 	if got, want := c.Reply.Incarnation, "incarnation of a"; got != want {
-		t.Errorf("acceptor's incarnation = %q, want %q", got, want)
+		t.Errorf("listening node's incarnation ID in the handshake reply = %q, want %q", got, want)
 	}
 
 	if err := a.Close(); err != nil {
@@ -149,7 +149,7 @@ func TestLivenessStreamClosesWithPort(t *testing.T) {
 
 // A raft connection should be attributed to the member and incarnation that opened it, from the
 // handshake until raft closes it.
-func TestRaftStreamsAreTrackedUntilClosed(t *testing.T) {
+func TestIncomingRaftConnectionsAreTrackedUntilClosed(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	startRaft(a, &Handlers{OnRaftStreamEnd: func() {}})
@@ -261,7 +261,7 @@ func TestCancellingContextAbortsConnect(t *testing.T) {
 
 // Only a few pending handshakes per address should be given the longer timeout, and one address
 // must not use up another's allowance.
-func TestSlowHandshakesAreLimitedPerAddress(t *testing.T) {
+func TestEachIPAddressIsAllowedOnlyAFewSlowHandshakes(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	stranger := netip.MustParseAddr("192.0.2.1")
@@ -271,14 +271,14 @@ func TestSlowHandshakesAreLimitedPerAddress(t *testing.T) {
 	}
 
 	if stepTimeout, _ := p.beginHandshake(stranger); stepTimeout != p.Timeout {
-		t.Errorf("handshake timeout once over the limit = %v, want %v", stepTimeout, p.Timeout)
+		t.Errorf("timeout for an address with too many pending handshakes = %v, want %v", stepTimeout, p.Timeout)
 	}
 	if stepTimeout, _ := p.beginHandshake(netip.MustParseAddr("192.0.2.2")); stepTimeout != p.StallTimeout() {
-		t.Errorf("handshake timeout for another address = %v, want %v", stepTimeout, p.StallTimeout())
+		t.Errorf("timeout for an address with no pending handshakes = %v, want %v", stepTimeout, p.StallTimeout())
 	}
 
 	done()
 	if stepTimeout, _ := p.beginHandshake(stranger); stepTimeout != p.StallTimeout() {
-		t.Errorf("handshake timeout after a slot was freed = %v, want %v", stepTimeout, p.StallTimeout())
+		t.Errorf("timeout after one of the address's pending handshakes finished = %v, want %v", stepTimeout, p.StallTimeout())
 	}
 }

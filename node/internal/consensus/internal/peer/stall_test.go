@@ -26,15 +26,15 @@ func TestReusingStalledConnectionReturnsErrClosed(t *testing.T) {
 		_, stalled = b.tick()
 	}
 	if len(stalled) != 1 {
-		t.Fatalf("tick found %d stalled connections, want 1", len(stalled))
+		t.Fatalf("the timeout check found %d stalled connections, want 1", len(stalled))
 	}
 	c.EndWait()
 	c.raw.Close()
 
 	if _, err := c.Write([]byte{0}); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Write after the stall: error = %v, want %v", err, net.ErrClosed)
+		t.Errorf("Write on a connection that was closed for stalling: error = %v, want %v", err, net.ErrClosed)
 	}
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("Read after the stall: error = %v, want %v", err, net.ErrClosed)
+		t.Errorf("Read on a connection that was closed for stalling: error = %v, want %v", err, net.ErrClosed)
 	}
 }

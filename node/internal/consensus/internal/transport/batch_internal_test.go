@@ -6,7 +6,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestExtendBatch(t *testing.T) {
+func TestReplicationBatchIsFilledUpToItsLimits(t *testing.T) {
 	t.Parallel()
 	log := func(i uint64) *raft.Log {
 		return &raft.Log{Index: i, Term: 1 + i/1500, Data: make([]byte, 100)}
@@ -55,7 +55,7 @@ func TestExtendBatch(t *testing.T) {
 	}
 }
 
-func TestLimitSize(t *testing.T) {
+func TestReplicationBatchIsTrimmedToByteLimit(t *testing.T) {
 	t.Parallel()
 	entry := func(n int) *raft.Log { return &raft.Log{Data: make([]byte, n)} }
 	for _, tc := range []struct {

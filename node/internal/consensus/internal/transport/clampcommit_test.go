@@ -167,7 +167,7 @@ func (f *follower) wantKeys(want map[string]bool) {
 	f.t.Helper()
 	for key, want := range want {
 		if _, found, _, _ := f.fsm.Get([]byte(key)); found != want {
-			f.t.Errorf("key %q exists = %v, want %v", key, found, want)
+			f.t.Errorf("follower has key %q = %v, want %v", key, found, want)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (f *follower) wantKeys(want map[string]bool) {
 // A node rejoins with a trailing entry that no other node has. The leader's first append stops
 // short of that entry but carries a higher commit index. The node must apply the leader's entry at
 // that index, not its own.
-func TestAppendCommitsOnlyVerifiedEntries(t *testing.T) {
+func TestFollowerCommitsOnlyEntriesKnownToMatchLeader(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "agreed"), entry(3, 1, "only here"))
 
@@ -185,6 +185,6 @@ func TestAppendCommitsOnlyVerifiedEntries(t *testing.T) {
 
 	f.wantKeys(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
 	if seen := f.trans.cfg.PeerProgress.LastAppend(); seen.Commit != 10 {
-		t.Errorf("LastAppend().Commit = %d, want 10", seen.Commit)
+		t.Errorf("leader's commit index as recorded by the follower = %d, want 10", seen.Commit)
 	}
 }

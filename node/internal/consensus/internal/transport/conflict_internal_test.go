@@ -10,7 +10,7 @@ import (
 // A freshly started node must detect a diverged history from a leader's message, with no false
 // positives. See newTestState for the contents of its log. In most cases its snapshot ends at index
 // 6, term 5.
-func TestDivergedHistoryIsDetected(t *testing.T) {
+func TestFollowerDetectsThatLeadersHistoryHasDiverged(t *testing.T) {
 	t.Parallel()
 	appendReq := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
 		req := &raft.AppendEntriesRequest{
@@ -62,7 +62,7 @@ func TestDivergedHistoryIsDetected(t *testing.T) {
 			}
 
 			if err := state.check(tt.message); !errors.Is(err, want) {
-				t.Errorf("check() = %v, want %v", err, want)
+				t.Errorf("checking the leader's message against the local log: error = %v, want %v", err, want)
 			}
 		})
 	}

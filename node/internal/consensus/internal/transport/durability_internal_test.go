@@ -29,7 +29,7 @@ func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesRes
 
 // Even without pipelining, raft must not see the response to an append until the entries are on the
 // leader's own disk.
-func TestAppendWaitsForLeadersDisk(t *testing.T) {
+func TestAppendReturnsOnlyAfterLeaderHasStoredEntries(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	log := slowLog{make(chan struct{})}

@@ -90,7 +90,7 @@ func TestFollowerAbortsStalledSnapshot(t *testing.T) {
 	}
 	harness.Eventually(t, "the follower to adopt the snapshot's term", func() error {
 		if term := f.raft.CurrentTerm(); term != 2 {
-			return fmt.Errorf("term = %d, want 2", term)
+			return fmt.Errorf("follower's term = %d, want 2", term)
 		}
 		return nil
 	})
@@ -124,13 +124,13 @@ func TestResentSnapshotDoesNotRollBackState(t *testing.T) {
 
 	f.wantKeys(map[string]bool{"nine": true, "ten": true, "eleven": true, "twelve": true, "thirteen": true})
 	if applied := f.raft.AppliedIndex(); applied != 13 {
-		t.Errorf("applied index = %d, want 13", applied)
+		t.Errorf("follower's applied index after a duplicate snapshot = %d, want 13", applied)
 	}
 }
 
 // A follower installs a snapshot and then receives entries that are never committed. It must let
 // the next leader overwrite them.
-func TestUncommittedEntriesAfterSnapshotAreReplaced(t *testing.T) {
+func TestNewLeaderOverwritesUncommittedEntriesPastSnapshot(t *testing.T) {
 	t.Parallel()
 	for name, entries := range map[string][]*raft.Log{
 		"from the end of the snapshot": {entry(11, 3, "kept")},
@@ -150,7 +150,7 @@ func TestUncommittedEntriesAfterSnapshotAreReplaced(t *testing.T) {
 
 			f.wantKeys(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})
 			if last := f.raft.LastIndex(); last != 11 {
-				t.Errorf("last log index = %d, want 11", last)
+				t.Errorf("last log index after the new leader's append = %d, want 11", last)
 			}
 		})
 	}
@@ -158,7 +158,7 @@ func TestUncommittedEntriesAfterSnapshotAreReplaced(t *testing.T) {
 
 // A follower's uncommitted entries may extend to or past the end of the leader's snapshot. It must
 // still accept new entries after installing the snapshot.
-func TestSnapshotReplacesALongerLog(t *testing.T) {
+func TestInstallingSnapshotDiscardsConflictingLog(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{raftlog.Bolt, raftlog.WAL} {
 		for _, last := range []uint64{9, 10, 11, 12, 20} {
@@ -173,7 +173,7 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 				f.install(8, "eight")
 				f.install(10, "nine", "ten")
 				if index, term := f.store.LastEntry(); index != 10 || term != 2 {
-					t.Errorf("LastEntry() = index %d, term %d; want index 10, term 2", index, term)
+					t.Errorf("last log entry after installing the snapshot = index %d, term %d; want index 10, term 2", index, term)
 				}
 
 				f.send(10, 2, 10)
@@ -182,7 +182,7 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 				f.awaitApplied(12)
 				f.wantKeys(map[string]bool{"ten": true, "eleven": true, "twelve": true, "uncommitted": false})
 				if got := f.raft.LastIndex(); got != 12 {
-					t.Errorf("last log index = %d, want 12", got)
+					t.Errorf("last log index after the snapshot and two new entries = %d, want 12", got)
 				}
 			})
 		}
@@ -191,7 +191,7 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 
 // A follower has acknowledged entries but doesn't yet know that they are committed. A snapshot that
 // covers only some of them must not discard the rest, even if they are still being written.
-func TestSnapshotPreservesMatchingLog(t *testing.T) {
+func TestRedundantSnapshotDoesNotEraseFollowersLog(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1)
@@ -208,7 +208,7 @@ func TestSnapshotPreservesMatchingLog(t *testing.T) {
 	<-acknowledged
 
 	if index, _ := f.store.LastEntry(); index != 4 {
-		t.Fatalf("last log index = %d, want 4", index)
+		t.Fatalf("last log index after a redundant snapshot = %d, want 4", index)
 	}
 	f.send(4, 2, 4)
 	f.awaitApplied(4)
@@ -217,7 +217,7 @@ func TestSnapshotPreservesMatchingLog(t *testing.T) {
 
 // When raft's own timer fires, the node becomes a candidate without changing its term. A redundant
 // snapshot must not discard its log in that state either.
-func TestSnapshotPreservesCandidatesLog(t *testing.T) {
+func TestRedundantSnapshotDoesNotEraseCandidatesLog(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"), entry(5, 2, "five"))
@@ -236,7 +236,7 @@ func TestSnapshotPreservesCandidatesLog(t *testing.T) {
 
 	f.install(3, "two", "three")
 	if index, _ := f.store.LastEntry(); index != 5 {
-		t.Fatalf("last log index = %d, want 5", index)
+		t.Fatalf("last log index after a redundant snapshot = %d, want 5", index)
 	}
 	f.send(5, 2, 5)
 	f.awaitApplied(5)

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestQuorumSent(t *testing.T) {
+func TestLeaderTracksWhenItLastReachedAQuorum(t *testing.T) {
 	t.Parallel()
 	base := time.Now()
 	at := func(ms int) time.Time { return base.Add(time.Duration(ms) * time.Millisecond) }

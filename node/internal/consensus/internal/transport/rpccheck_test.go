@@ -35,7 +35,7 @@ func headerFrom(id string) raft.RPCHeader {
 
 // Messages from correct leaders and candidates are accepted, and all others are rejected with an
 // explanation.
-func TestOnlyValidMessagesAreAccepted(t *testing.T) {
+func TestOnlyValidRaftMessagesAreAccepted(t *testing.T) {
 	t.Parallel()
 	servers := []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1"}}
 	members := raft.EncodeConfiguration(raft.Configuration{Servers: servers})
@@ -126,14 +126,14 @@ func TestOnlyValidMessagesAreAccepted(t *testing.T) {
 				return
 			}
 			if err == nil || !strings.Contains(err.Error(), tc.wantErr) {
-				t.Errorf("check() = %v, want an error containing %q", err, tc.wantErr)
+				t.Errorf("checking an invalid Raft message: error = %v, want an error containing %q", err, tc.wantErr)
 			}
 		})
 	}
 }
 
 // Rejected messages are logged along with their sender, but must not flood the log.
-func TestRejectionLoggingIsRateLimited(t *testing.T) {
+func TestWarningsAboutRejectedRPCsAreRateLimited(t *testing.T) {
 	t.Parallel()
 	core, lines := observer.New(zap.WarnLevel)
 	log, _ := logs.Summarise(zap.New(core))
@@ -155,10 +155,10 @@ func TestRejectionLoggingIsRateLimited(t *testing.T) {
 	}
 	fields := lines.All()[0].ContextMap()
 	if got := fields["from"]; got != "c" {
-		t.Errorf("logged sender = %v, want c", got)
+		t.Errorf("sender in the warning about a rejected RPC = %v, want c", got)
 	}
 	if got := fields["term"]; got != uint64(0) {
-		t.Errorf("logged term = %v, want 0", got)
+		t.Errorf("term in the warning about a rejected RPC = %v, want 0", got)
 	}
 	if fields["error"] == nil {
 		t.Errorf("log line has no error field: %v", fields)
@@ -185,7 +185,7 @@ func TestLogRejectsGapsAndProtectsCommittedEntries(t *testing.T) {
 		t.Fatalf("LastIndex: %v", err)
 	}
 	if last != 3 {
-		t.Errorf("LastIndex() = %d, want 3", last)
+		t.Errorf("last log index after the rejected append and deletion = %d, want 3", last)
 	}
 
 	if err := store.DeleteRange(3, 3); err != nil {

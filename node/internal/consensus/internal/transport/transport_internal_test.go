@@ -15,7 +15,7 @@ import (
 
 // A node with a stalled disk must not send anything as a leader or candidate. The inner transport
 // is nil, so any attempt to send would panic.
-func TestNothingIsSentWhileDiskIsStalled(t *testing.T) {
+func TestNodeSendsNoRaftRPCsWhileItsDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
 	defer harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })()
@@ -79,7 +79,7 @@ func (rejectedFuture) Response() *raft.AppendEntriesResponse {
 
 // raft stops reading responses after the first failure but may send another request (hashicorp/raft
 // issue 612). That request must fail rather than block.
-func TestPipelineClosesOnFirstFailure(t *testing.T) {
+func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 	t.Parallel()
 	inner := &blockedPipeline{responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
@@ -106,10 +106,10 @@ func TestPipelineClosesOnFirstFailure(t *testing.T) {
 	select {
 	case err := <-sent:
 		if !errors.Is(err, raft.ErrPipelineShutdown) {
-			t.Errorf("AppendEntries after a failure returned %v, want ErrPipelineShutdown", err)
+			t.Errorf("reusing the pipeline after a rejected append: error = %v, want ErrPipelineShutdown", err)
 		}
 	case <-time.After(time.Minute):
-		t.Error("AppendEntries blocked after a failure, want ErrPipelineShutdown")
+		t.Error("the pipeline blocked when reused after a rejected append, want ErrPipelineShutdown")
 	}
 }
 
@@ -126,7 +126,7 @@ func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.
 
 // raft assumes that a pipeline sends the entire batch, and won't send anything more until the next
 // write.
-func TestPipelineSplitsOversizedBatch(t *testing.T) {
+func TestReplicationPipelineSplitsOversizedBatch(t *testing.T) {
 	t.Parallel()
 	inner := new(recordingPipeline)
 	cfg := Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
@@ -153,11 +153,11 @@ func TestPipelineSplitsOversizedBatch(t *testing.T) {
 	}
 	want := []summary{{3, 9, 10, 2, 2}, {3, 9, 12, 3, 1}, {3, 9, 13, 3, 2}, {3, 9, 15, 3, 1}}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("sent requests mismatch (-want +got):\n%s", diff)
+		t.Errorf("the oversized batch was split into the wrong requests (-want +got):\n%s", diff)
 	}
 }
 
-func TestTransferTargets(t *testing.T) {
+func TestLeadershipTransferPrefersLiveVoterWithLongestLog(t *testing.T) {
 	t.Parallel()
 	const term = 7
 	start := time.Now()
@@ -193,7 +193,7 @@ func TestTransferTargets(t *testing.T) {
 
 	want := []raft.ServerID{"as long", "long", "short"}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("TransferTargets mismatch (-want +got):\n%s", diff)
+		t.Errorf("wrong candidates for a leadership transfer (-want +got):\n%s", diff)
 	}
 }
 
