@@ -113,8 +113,8 @@ func canBatch(ctx context.Context, r request) bool {
 func (c *Client) hedge(ctx context.Context, shared *batch, call *batchedCall, first *firstAttempt) (response, error) {
 	retryCtx, cancel := context.WithCancel(ctx)
 	var settled bool
-	var listener sync.WaitGroup
-	listener.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		select {
 		case <-retryCtx.Done():
 		case <-shared.done:
@@ -128,7 +128,7 @@ func (c *Client) hedge(ctx context.Context, shared *batch, call *batchedCall, fi
 
 	resp, err := c.sendAlone(retryCtx, call.request, first)
 	cancel()
-	listener.Wait()
+	wg.Wait()
 
 	if err == nil || !settled {
 		return resp, err

@@ -105,14 +105,14 @@ func (writeFormat) split(resp response, calls []*batchedCall) error {
 	}
 
 	for i, call := range calls {
-		own := results[i].response(resp)
+		callResp := results[i].response(resp)
 		switch {
-		case own.status == http.StatusOK:
-			call.resp = own
-		case isRetryable(own.status) && !mayHaveExecuted(own):
+		case callResp.status == http.StatusOK:
+			call.resp = callResp
+		case isRetryable(callResp.status) && !mayHaveExecuted(callResp):
 			// The write has to wait, for example for a held key. The server itself is healthy.
 		default:
-			call.resp, call.err = own, parseError(own)
+			call.resp, call.err = callResp, parseError(callResp)
 		}
 	}
 	return nil

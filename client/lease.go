@@ -17,7 +17,7 @@ const (
 // outageBackoff is how long a blocking call waits before starting over during an outage.
 const outageBackoff = 250 * time.Millisecond
 
-var errReplaced = errors.New("the key expired or another client changed it")
+var errLeaseLost = errors.New("the key expired or another client changed it")
 
 // A lease is a key with a TTL that this client writes, renews and deletes. Locks and registrations
 // are built on it. Its writes are safe to retry without an Idempotency-Key, so they keep working
@@ -121,7 +121,7 @@ func (l *lease) renew(ctx context.Context) error {
 		case err == nil:
 			return nil
 		case errors.Is(err, ErrConditionFailed):
-			return errReplaced
+			return errLeaseLost
 		case !sleep(ctx, l.newRequest(deadline).progressLimitCap/backoffDivisor):
 			// Don't wrap err, because a lost key must not match ErrUnavailable.
 			return fmt.Errorf("the key was not renewed in time: %v", err)
@@ -129,7 +129,7 @@ func (l *lease) renew(ctx context.Context) error {
 	}
 }
 
-// remove deletes the key if we still own it, and returns errReplaced otherwise. It reads the key
+// remove deletes the key if we still own it, and returns errLeaseLost otherwise. It reads the key
 // first, because a retried delete fails the same way whether we lost the key or just the first
 // response. If the read fails, owned is false.
 func (l *lease) remove(ctx context.Context) (owned bool, err error) {
@@ -141,7 +141,7 @@ func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 
 	etagMatches := it.ETag == l.etag || l.inDoubt
 	if it.ETag == 0 || it.Value != l.value || !etagMatches {
-		return false, errReplaced
+		return false, errLeaseLost
 	}
 
 	_, err = l.client.transact(ctx, l.newRequest(deadline), If(l.key, it.ETag), Delete(l.key))

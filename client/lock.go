@@ -178,9 +178,9 @@ func newLock(ctx context.Context, l *lease) *Lock {
 		switch {
 		case errors.Is(context.Cause(lockCtx), ErrLockLost):
 			return context.Cause(lockCtx)
-		case errors.Is(err, errReplaced) && (overdue || time.Now().Before(l.timeAt(100))):
-			return lost(errReplaced)
-		case errors.Is(err, errReplaced):
+		case errors.Is(err, errLeaseLost) && (overdue || time.Now().Before(l.timeAt(100))):
+			return lost(errLeaseLost)
+		case errors.Is(err, errLeaseLost):
 			// We held the lock when Release was called, but it expired while we were trying to
 			// reach the cluster.
 			return nil

@@ -79,7 +79,7 @@ func (l *lease) keepRegistered(ctx context.Context) error {
 		}
 	}
 
-	if _, err := l.remove(graceCtx); err != nil && !errors.Is(err, errReplaced) {
+	if _, err := l.remove(graceCtx); err != nil && !errors.Is(err, errLeaseLost) {
 		return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
 	}
 	return nil

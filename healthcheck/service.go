@@ -7,8 +7,8 @@ import (
 	"net/http"
 )
 
-// serviceReport derives a Report from the status codes of a service other than dengine, starting
-// with its response on the primary path.
+// serviceReport builds a Report for a backend that is not a dengine node. The role is derived from
+// status codes, starting with the response on the primary path.
 func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
 	if err := p.checkStopping(primary); err != nil {
 		return Report{}, err

@@ -150,15 +150,15 @@ func (c Config) writeNewLines(out io.Writer, logs []processLog, limit int) error
 }
 
 // writeLine prints one log line. In text mode, showName prefixes it with the process name.
-func (c Config) writeLine(out io.Writer, process, line string, showName bool) (err error) {
+func (c Config) writeLine(out io.Writer, name, line string, showName bool) (err error) {
 	switch {
 	case c.JSON:
 		err = json.NewEncoder(out).Encode(struct {
 			Process string `json:"process"`
 			Line    string `json:"line"`
-		}{process, line})
+		}{name, line})
 	case showName:
-		_, err = fmt.Fprintf(out, "%s | %s\n", process, report.FormatLogLine(line))
+		_, err = fmt.Fprintf(out, "%s | %s\n", name, report.FormatLogLine(line))
 	default:
 		_, err = fmt.Fprintln(out, report.FormatLogLine(line))
 	}

@@ -66,7 +66,7 @@ func startNamedService(t *testing.T, serve func(ip string, ctx *fasthttp.Request
 	cfg := config()
 	cfg.Checks.PrimaryPath = "/primary"
 	cfg.Backends = []lb.Backend{{HTTP: "service.test:" + port}}
-	lb.Tune(&cfg).LookUp = dns.lookUp
+	lb.Tune(&cfg).Lookup = dns.lookUp
 	return cfg, dns
 }
 

@@ -100,7 +100,7 @@ func allConns(time.Time) bool { return true }
 func (b *Balancer) waitForConns(ctx context.Context, match func(opened time.Time) bool) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
-	for b.server.HasConn(match) || b.stream.HasConn(match) {
+	for b.server.HasConn(match) || b.tcpProxy.HasConn(match) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -134,13 +134,13 @@ func (b *Balancer) closeConns(grace time.Duration) (err error) {
 
 	// Abort the backend connections only if they are still in use. Otherwise, keep them so that we
 	// can close the session.
-	if b.traffic.InFlight.Load() > 0 || b.stream.HasConn(allConns) {
+	if b.traffic.InFlight.Load() > 0 || b.tcpProxy.HasConn(allConns) {
 		b.cancel()
 		b.registry.Abort()
 	}
 
 	_ = b.server.Close() // closePorts has already logged any listener error
-	b.stream.Wait()
+	b.tcpProxy.Wait()
 	return err
 }
 

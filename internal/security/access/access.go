@@ -171,10 +171,10 @@ var noSecret = sha256.Sum256(nil)
 
 // A table is a parsed snapshot of the tokens file.
 type table struct {
-	tokens map[hash]*Token
-	hash   string
-	proof  string        // see Tokens.Proof
-	proofs map[hash]bool // hashes of the accepted proofs, one per line
+	tokens      map[hash]*Token
+	fileHash    string
+	proof       string        // see Tokens.Proof
+	proofHashes map[hash]bool // hashes of the accepted proofs, one per line
 }
 
 // Open loads the tokens file at path. The now function is used to check for expiry.
@@ -201,13 +201,13 @@ func (t *Tokens) Reload() error {
 		return fmt.Errorf("%s: %w", t.path, err)
 	}
 
-	if old := t.table.Load(); old == nil || old.hash != parsed.hash {
+	if old := t.table.Load(); old == nil || old.fileHash != parsed.fileHash {
 		for _, token := range parsed.tokens {
 			token.lookups = t.lookups.WithLabelValues(token.Name)
 		}
 		t.table.Store(parsed)
 		t.log.Info("tokens loaded", zap.String("file", t.path),
-			zap.Int("tokens", len(parsed.tokens)), zap.String("hash", parsed.hash))
+			zap.Int("tokens", len(parsed.tokens)), zap.String("hash", parsed.fileHash))
 	}
 	return nil
 }
@@ -236,18 +236,18 @@ func (t *Tokens) Proof() string {
 
 // IsProof reports whether authorization is a Proof derived from one of the tokens in this file.
 func (t *Tokens) IsProof(authorization []byte) bool {
-	return t != nil && t.table.Load().proofs[sha256.Sum256(authorization)]
+	return t != nil && t.table.Load().proofHashes[sha256.Sum256(authorization)]
 }
 
 // Hash returns a hash of the loaded file, which is used to detect nodes with an outdated copy.
-func (t *Tokens) Hash() string { return t.table.Load().hash }
+func (t *Tokens) Hash() string { return t.table.Load().fileHash }
 
 func parse(text string) (*table, error) {
 	fileHash := sha256.Sum256([]byte(text))
 	out := &table{
-		tokens: map[hash]*Token{noSecret: {Name: Anonymous}},
-		hash:   hex.EncodeToString(fileHash[:8]),
-		proofs: make(map[hash]bool),
+		tokens:      map[hash]*Token{noSecret: {Name: Anonymous}},
+		fileHash:    hex.EncodeToString(fileHash[:8]),
+		proofHashes: make(map[hash]bool),
 	}
 
 	lineByHash := make(map[hash]int) // used to report duplicate hashes
@@ -273,7 +273,7 @@ func parse(text string) (*table, error) {
 		if token.Name != Anonymous {
 			proof := fmt.Sprintf("Balancer %x", sha256.Sum256(sum[:]))
 			out.proof = cmp.Or(out.proof, proof)
-			out.proofs[sha256.Sum256([]byte(proof))] = true
+			out.proofHashes[sha256.Sum256([]byte(proof))] = true
 		}
 	}
 

@@ -24,12 +24,12 @@ type Expiry struct {
 const maxWarningPeriod = 180 * 24 * time.Hour
 
 func newExpiry(file string, c *x509.Certificate) Expiry {
-	warning := min(c.NotAfter.Sub(c.NotBefore)/3, maxWarningPeriod)
+	warningPeriod := min(c.NotAfter.Sub(c.NotBefore)/3, maxWarningPeriod)
 	return Expiry{
 		File:      file,
 		Subject:   c.Subject.String(),
 		Expires:   c.NotAfter,
-		RenewFrom: c.NotAfter.Add(-warning),
+		RenewFrom: c.NotAfter.Add(-warningPeriod),
 	}
 }
 

@@ -37,8 +37,8 @@ type Host struct {
 	Addresses []string // host names and IPs for clients such as curl to verify; localhost is always included
 }
 
-// validHostName matches member names that are safe to use as directory names.
-var validHostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
+// validMemberName matches member names that are safe to use as directory names.
+var validMemberName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
 
 // ParseHost parses NAME=ADDRESS,… as a node or lb:NAME=ADDRESS,… as a balancer. The addresses are
 // optional.
@@ -50,7 +50,7 @@ func ParseHost(s string) (Host, error) {
 		id = name
 	}
 	h.Name = id
-	if !validHostName.MatchString(h.Name) {
+	if !validMemberName.MatchString(h.Name) {
 		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, "+
 			"with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
 	}

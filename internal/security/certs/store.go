@@ -86,7 +86,7 @@ func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.L
 	cas, own, ownErr := s.loadOwn()
 	public, publicErr := s.loadPublic()
 	for _, err := range []error{ownErr, publicErr} {
-		if err != nil && !errors.Is(err, errNotValidNow) {
+		if err != nil && !errors.Is(err, errOutsideValidity) {
 			return nil, err
 		}
 	}
@@ -126,15 +126,15 @@ func (s *Store) install(snap *snapshot) {
 	}
 }
 
-// errNotValidNow indicates that a certificate is expired or not yet valid, but otherwise usable.
+// errOutsideValidity indicates that a certificate is expired or not yet valid, but otherwise usable.
 // Functions that return it also return what they loaded.
-var errNotValidNow = errors.New("renew the certificate or correct this host's clock")
+var errOutsideValidity = errors.New("renew the certificate or correct this host's clock")
 
-// notValidNow wraps errNotValidNow for the certificate c in file's chain. Unlike package x509's
+// validityError wraps errOutsideValidity for the certificate c in file's chain. Unlike package x509's
 // error, the message omits the current time, so that it stays the same and is only logged once.
-func notValidNow(file string, c *x509.Certificate) error {
+func validityError(file string, c *x509.Certificate) error {
 	return fmt.Errorf("%s: the certificate %q is only valid from %s until %s: %w",
-		file, c.Subject, c.NotBefore.Format(time.RFC3339), c.NotAfter.Format(time.RFC3339), errNotValidNow)
+		file, c.Subject, c.NotBefore.Format(time.RFC3339), c.NotAfter.Format(time.RFC3339), errOutsideValidity)
 }
 
 // loadOwn loads ca.crt and our own key pair, which have to be validated together.
@@ -164,7 +164,7 @@ func (s *Store) loadOwn() (cas *authorities, own keyPair, err error) {
 		paths, err := verify(chain, opts)
 		var invalid x509.CertificateInvalidError
 		if errors.As(err, &invalid) && invalid.Reason == x509.Expired {
-			return cas, own, notValidNow(file, invalid.Cert)
+			return cas, own, validityError(file, invalid.Cert)
 		}
 		if err != nil {
 			return nil, own, fmt.Errorf("%s: cannot verify the certificate against ca.crt: %w", file, err)
@@ -217,7 +217,7 @@ func (s *Store) loadPublic() (keyPair, error) {
 		return p, err
 	}
 	if leaf := chain[0]; s.now().Before(leaf.NotBefore) || s.now().After(leaf.NotAfter) {
-		return p, notValidNow(s.path("public.crt"), leaf)
+		return p, validityError(s.path("public.crt"), leaf)
 	}
 	return p, nil
 }

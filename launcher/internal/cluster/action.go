@@ -229,15 +229,15 @@ func (c *Cluster) setPaused(ch *child, run *process.Run, pause bool) (string, er
 	}
 
 	kind := report.EventResume
-	verb := "resumed"
+	outcome := "resumed"
 	if pause {
 		kind = report.EventPause
-		verb = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
+		outcome = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
 	}
 
 	c.monitor.SetReachability(ch.Name, kind)
 	err := run.SetPaused(pause)
-	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, verb), err
+	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, outcome), err
 }
 
 // startChild starts a process and waits for it to become ready. If there is no majority, no node

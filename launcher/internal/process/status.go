@@ -83,16 +83,16 @@ type Result struct {
 }
 
 // String describes what happened to the process, for example "exited (code 1)".
-func (e Result) String() string {
+func (r Result) String() string {
 	switch {
-	case e.Cause == Killed && e.Exit.Signal != "":
+	case r.Cause == Killed && r.Exit.Signal != "":
 		return "was killed"
-	case e.Cause == Stopped && e.Exit == Exit{}:
+	case r.Cause == Stopped && r.Exit == Exit{}:
 		return "was stopped"
-	case e.Cause == Stopped:
-		return fmt.Sprintf("was stopped (%v)", e.Exit)
-	case e.Exit.Signal != "":
-		return fmt.Sprintf("died (%v)", e.Exit)
+	case r.Cause == Stopped:
+		return fmt.Sprintf("was stopped (%v)", r.Exit)
+	case r.Exit.Signal != "":
+		return fmt.Sprintf("died (%v)", r.Exit)
 	}
-	return fmt.Sprintf("exited (%v)", e.Exit)
+	return fmt.Sprintf("exited (%v)", r.Exit)
 }

@@ -115,7 +115,7 @@ type loadLine struct {
 type loadWrites struct {
 	Acknowledged int `json:"acknowledged"`
 	Lost         int `json:"lost"`
-	Doubled      int `json:"doubled"`
+	Duplicated   int `json:"doubled"`
 	Stale        int `json:"stale_reads"`
 }
 

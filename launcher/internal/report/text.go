@@ -274,9 +274,9 @@ func formatUptime(p process.Status) string {
 	return strings.TrimSuffix(d.Truncate(time.Minute).String(), "0s")
 }
 
-func formatPID(n int) string {
-	if n == 0 {
+func formatPID(pid int) string {
+	if pid == 0 {
 		return "-"
 	}
-	return strconv.Itoa(n)
+	return strconv.Itoa(pid)
 }

@@ -42,7 +42,7 @@ const (
 type Page struct {
 	proxy     *proxy.Proxy
 	server    *httpserver.Server // serves HTTP clients
-	Stream    *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
+	TCPProxy  *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
 	version   string
 	localOnly bool // the port is reachable only from this machine
 	control   Control
@@ -146,7 +146,7 @@ func (p *Page) readCounters(now time.Time) counters {
 		c.slowest[class], c.slow[class] = t.Slowest(retry.Class(class))
 	}
 
-	if s := p.Stream; s != nil {
+	if s := p.TCPProxy; s != nil {
 		c.operations[retry.Read] = s.ToReplicas.Load()
 		c.operations[retry.Write] = s.ToPrimary.Load()
 		c.errors = s.Failed.Load()

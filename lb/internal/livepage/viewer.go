@@ -73,7 +73,7 @@ func (p *Page) addViewer(v *viewer) bool {
 		Version: p.version,
 		Control: p.control.enabled(),
 		Faults:  p.control.Faults,
-		TCP:     p.Stream != nil,
+		TCP:     p.TCPProxy != nil,
 		Samples: p.history.samples,
 		Events:  p.history.events,
 		Slow:    p.history.slow,

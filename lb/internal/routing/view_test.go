@@ -146,7 +146,7 @@ func TestBalancerDetectsThatBackendIsNoLongerPrimary(t *testing.T) {
 		"removed, and no primary":       {[]Node{other(0, 0, false)}, false},
 		"removed, and another primary":  {[]Node{other(1, 0, true)}, true},
 	} {
-		if got := newView(c.nodes, nil).FormerPrimary(be); got != c.want {
+		if got := newView(c.nodes, nil).IsFormerPrimary(be); got != c.want {
 			t.Errorf("%s: backend counts as a former primary: got %v, want %v", name, got, c.want)
 		}
 	}

@@ -177,7 +177,7 @@ func (s *Server) Run() {
 		view := s.registry.View()
 		s.mu.Lock()
 		for l := range s.links {
-			if !l.toReplica && view.FormerPrimary(l.backend) {
+			if !l.toReplica && view.IsFormerPrimary(l.backend) {
 				l.close(NotPrimary)
 			} else if l.hasDeadPeer() {
 				l.close(Unreachable)

@@ -247,7 +247,7 @@ func (g *Group) joinAndMonitor() error {
 	}
 
 	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, c.replica.Others, func() bool { return g.role.Report().Ready }) })
-	c.elections.Run(g.ctx) // does not block
+	c.elections.Start(g.ctx)
 	c.reads.Start()
 	g.tasks.Go(func() { c.reconfigurer.Run(g.ctx) })
 	g.tasks.Go(func() { c.store.TakeSnapshots(g.ctx, g.fsm.Index.Load) })

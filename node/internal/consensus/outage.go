@@ -37,7 +37,7 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 		o.loggedAt = now
 		g.tasks.Go(func() {
 			log.Warn("no known leader with a majority; this node cannot accept writes",
-				zap.String("reason", r.Reason), zap.Any("unreachable", g.connectToAll()))
+				zap.String("reason", r.Reason), zap.Any("unreachable", g.probeMembers()))
 		})
 	}
 }
@@ -51,32 +51,32 @@ type memberLiveness struct {
 }
 
 // logUnresponsiveMembers logs when a member stops or resumes responding to this leader.
-func (g *Group) logUnresponsiveMembers(c *components, s *memberLiveness, term uint64, isLeader bool) {
+func (g *Group) logUnresponsiveMembers(c *components, liveness *memberLiveness, term uint64, isLeader bool) {
 	if !isLeader {
-		*s = memberLiveness{}
+		*liveness = memberLiveness{}
 		return
 	}
 
 	now := clock.Now()
-	if s.term != term {
-		*s = memberLiveness{term, make(map[raft.ServerID]time.Time), make(map[raft.ServerID]bool)}
+	if liveness.term != term {
+		*liveness = memberLiveness{term, make(map[raft.ServerID]time.Time), make(map[raft.ServerID]bool)}
 	}
 
 	for _, other := range c.replica.Others() {
 		id := raft.ServerID(other)
-		if s.firstSeen[id].IsZero() {
-			s.firstSeen[id] = now
+		if liveness.firstSeen[id].IsZero() {
+			liveness.firstSeen[id] = now
 		}
-		last := s.firstSeen[id]
+		last := liveness.firstSeen[id]
 		if ack := g.peerProgress.LastAck(id, term); !ack.IsZero() {
 			last = ack
 		}
 
 		unresponsive := now.Sub(last) > 2*g.cfg.HeartbeatTimeout
-		if unresponsive == s.unresponsive[id] {
+		if unresponsive == liveness.unresponsive[id] {
 			continue
 		}
-		s.unresponsive[id] = unresponsive
+		liveness.unresponsive[id] = unresponsive
 
 		member := zap.String("member", c.replica.NameOf(id))
 		if unresponsive {

@@ -82,7 +82,7 @@ func (g *Group) Status() Status {
 		Stalls:      c.store.Disk.Stalls(),
 		MedianWrite: formatDuration(median),
 		MaxWrite:    formatDuration(worst),
-		StalledFor:  formatDuration(c.store.Disk.StuckFor()),
+		StalledFor:  formatDuration(c.store.Disk.StalledFor()),
 	}
 	s.Disk.Stalled = s.Disk.StalledFor != ""
 	if s.Disk.Stalled {

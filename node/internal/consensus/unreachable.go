@@ -27,14 +27,14 @@ func (g *Group) Unreachable() map[string]string {
 	g.unreachable.mu.Lock()
 	defer g.unreachable.mu.Unlock()
 	if time.Since(g.unreachable.checkedAt) > time.Second {
-		g.unreachable.failures = g.connectToAll()
+		g.unreachable.failures = g.probeMembers()
 		g.unreachable.checkedAt = time.Now()
 	}
 	return maps.Clone(g.unreachable.failures)
 }
 
-// connectToAll is like Unreachable but bypasses the cache.
-func (g *Group) connectToAll() map[string]string {
+// probeMembers is like Unreachable but bypasses the cache.
+func (g *Group) probeMembers() map[string]string {
 	ctx, cancel := context.WithTimeout(g.ctx, g.cfg.RPCTimeout)
 	defer cancel()
 
@@ -46,7 +46,7 @@ func (g *Group) connectToAll() map[string]string {
 			continue
 		}
 		wg.Go(func() {
-			addrs, err := g.tryToConnect(ctx, m)
+			addrs, err := g.probeMember(ctx, m)
 			if err == nil {
 				return
 			}
@@ -60,8 +60,8 @@ func (g *Group) connectToAll() map[string]string {
 	return out
 }
 
-// tryToConnect dials another node's Raft port and returns the addresses it tried.
-func (g *Group) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
+// probeMember dials another node's Raft port and returns the addresses it tried.
+func (g *Group) probeMember(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
 	if m.Member == "" { // the cluster has not been bootstrapped yet
 		_, err = g.port.Discover(ctx, m.Raft, peer.DiscoveryRequest{}, g.cfg.RPCTimeout)
 		return []string{m.Raft}, err

@@ -216,7 +216,7 @@ func (rs Responses) checkTimers() Check {
 	var worst, leaderTimeout time.Duration
 	for _, m := range rs.withStatus() {
 		leaderTimeout = max(leaderTimeout, parseDuration(m.Status.LeaderTimeout))
-		late := parseDuration(m.Status.TimersLate)
+		late := parseDuration(m.Status.TimerDelay)
 		heartbeat := parseDuration(m.Status.Settings["heartbeat-timeout"])
 		worst = max(worst, late)
 		if heartbeat > 0 && late.Seconds() > maxTimerDelayRatio*heartbeat.Seconds() {
@@ -287,7 +287,7 @@ func (rs Responses) checkSecurity() Check {
 
 func (rs Responses) checkVersions() Check {
 	c := Check{Name: "versions"}
-	values := rs.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.Program, m.Status.Version)} })
+	values := rs.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.AppVersion, m.Status.Version)} })
 	if len(values) > 1 {
 		c.addFinding("members are running different versions: "+values.String(),
 			"This is expected during an upgrade. New features are enabled once all members are running the new version.",
@@ -318,10 +318,10 @@ func (rs Responses) groupBy(extract func(Response) []string) membersByValue {
 }
 
 // String formats the groups like "1s (n1 and n2), 300ms (n3)".
-func (s membersByValue) String() string {
+func (m membersByValue) String() string {
 	var parts []string
-	for _, value := range slices.Sorted(maps.Keys(s)) {
-		parts = append(parts, value+" ("+strings.Join(s[value], " and ")+")")
+	for _, value := range slices.Sorted(maps.Keys(m)) {
+		parts = append(parts, value+" ("+strings.Join(m[value], " and ")+")")
 	}
 	return strings.Join(parts, ", ")
 }

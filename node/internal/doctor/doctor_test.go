@@ -34,7 +34,7 @@ func healthyCluster(size int) doctor.Responses {
 				ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members,
 			},
 			Voters: size, Log: consensus.LogStatus{Last: uint64(100 + i), LastTerm: 7},
-			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
+			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimerDelay: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
 			Tables:   map[engine.Table]float64{engine.TableKeys: 0.59, engine.TableSessions: 0.01, engine.TableResponses: 0},
 			Disk:     consensus.DiskStatus{Free: 40 << 30, Size: 100 << 30, MedianWrite: "312µs", MaxWrite: "4ms"},
@@ -217,7 +217,7 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			m[2].Status.Disk.MaxWrite = "700ms"
 		}, 4},
 		{"one host is overloaded", 3, func(m []doctor.Response) {
-			m[2].Status.TimersLate = "730.4ms"
+			m[2].Status.TimerDelay = "730.4ms"
 			m[2].Status.LeaderTimeout = "1s"
 		}, 1},
 		{"settings differ", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
@@ -235,10 +235,10 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			loseLeader(&m[2])
 		}, 1},
 		{"application versions differ", 3, func(m []doctor.Response) {
-			m[0].Status.Program, m[1].Status.Program, m[2].Status.Program = "v7", "v7", "v8"
+			m[0].Status.AppVersion, m[1].Status.AppVersion, m[2].Status.AppVersion = "v7", "v7", "v8"
 		}, 1},
 		{"an older version reports fewer fields", 3, func(m []doctor.Response) {
-			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimersLate = "v1.1.0", nil, time.Time{}, ""
+			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimerDelay = "v1.1.0", nil, time.Time{}, ""
 		}, 1},
 	} {
 		rs := healthyCluster(tt.size)

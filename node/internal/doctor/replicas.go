@@ -124,8 +124,8 @@ func predictIndex(ctx context.Context, replicas []*replica, lookahead, timeout t
 
 	before := newest()
 	clock.Sleep(ctx, lookahead)
-	now := max(before, newest())
-	return now + (now - before)
+	after := max(before, newest())
+	return after + (after - before)
 }
 
 // laggingBehind returns the replicas that have yet to reach index and so can still hash it. It

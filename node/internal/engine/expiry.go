@@ -34,9 +34,9 @@ func (n *Node) expireKeys() {
 }
 
 // needsTick reports whether this node is the leader and must append an entry for keys or records to
-// expire on time. tableFull is true if a table has been reported as nearly full and has not yet
+// expire on time. tableNearlyFull is true if a table has been reported as nearly full and has not yet
 // recovered.
-func (n *Node) needsTick(tableFull bool) bool {
+func (n *Node) needsTick(tableNearlyFull bool) bool {
 	untilNext, sinceEntry, hasTTL := n.state.NextExpiry()
 
 	// A tick is due when the next key expires. The lower bound lets keys that expire in quick
@@ -49,7 +49,7 @@ func (n *Node) needsTick(tableFull bool) bool {
 
 	// The leader rejects excess idempotency keys before they reach the log, so without ticks the
 	// table would stay full forever.
-	needsSpace := sinceEntry >= maxTickInterval && tableFull
+	needsSpace := sinceEntry >= maxTickInterval && tableNearlyFull
 	expiryDue := hasTTL && due
 	return (expiryDue || needsSpace) && n.Group.Check(consensus.Leading) == nil
 }

@@ -187,8 +187,8 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	t.Checks = tx.Checks()
 	t.Changes = tx.Changes()
 	t.Response = tx.Response
-	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
-		return false, consensus.NotApplied(invalid)
+	if txErr := cmp.Or(tx.Err(), context.Cause(ctx)); txErr != nil {
+		return false, consensus.NotApplied(txErr)
 	}
 
 	// A transaction with a deduplication ID is logged even if it has no writes. Otherwise, a retry
@@ -307,8 +307,8 @@ func (NotBefore) Unwrap() error { return ErrNotYet }
 
 // awaitNextRun is like awaitChangeInService, but if the function's result was a NotBefore, it waits
 // no later than the specified time.
-func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error) error {
-	notBefore, ok := errors.AsType[NotBefore](result)
+func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, runErr error) error {
+	notBefore, ok := errors.AsType[NotBefore](runErr)
 	if !ok {
 		return n.awaitChangeInService(ctx, checks)
 	}

@@ -40,7 +40,7 @@ type longPoll struct {
 }
 
 // suspended is a placeholder returned for suspended requests. It is never sent to a client.
-var suspended = sendAlone
+var suspended = declinedResponse
 
 // serveLongPoll handles a read with the wait parameter. It responds as soon as there is something
 // new to report. Until then it suspends the request, and is called again each time the result may
@@ -51,7 +51,7 @@ func (a *API) serveLongPoll(x *httpserver.Exchange, r *request, opts engine.Read
 	case err != nil:
 		return a.Reject(err)
 	case x.IsMuxed():
-		return sendAlone
+		return declinedResponse
 	case x.Head.HasBody():
 		return a.Reject(protocol.BadRequest("a read with the wait parameter must not have a body"))
 	}

@@ -96,9 +96,9 @@ func (b *muxBatch) serve(stream uint32) {
 	case err != nil:
 		resp = a.Reject(err)
 	case r.route.class == classWrite && len(x.Body) > maxMuxTxnBytes && string(r.key) == "txn":
-		resp = sendAlone
+		resp = declinedResponse
 	case !r.route.keyInPath && string(r.key) == "batch": // the results might not fit in a frame
-		resp = sendAlone
+		resp = declinedResponse
 	case r.route.class == classWrite:
 		w, err := r.parseWrite(x.Body)
 		if err != nil {
@@ -110,14 +110,14 @@ func (b *muxBatch) serve(stream uint32) {
 			return // executeWrites will send the response
 		}
 		if errors.Is(err, consensus.ErrHeld) {
-			resp = sendAlone
+			resp = declinedResponse
 			break
 		}
 		resp = a.Fail(err, true)
 	case r.route.keyInPath && !r.isHead() && r.fields[fieldMinIndex] == nil:
 		resp = a.serveGet(x, r)
 	default: // anything else could hold up the rest of the batch
-		resp = sendAlone
+		resp = declinedResponse
 	}
 
 	a.respond(x, r, &resp)
@@ -128,8 +128,8 @@ func (b *muxBatch) serve(stream uint32) {
 // frame.
 const maxMuxTxnBytes = protocol.MaxMessage / 16
 
-// sendAlone tells the balancer to resend a multiplexed request on a dedicated connection.
-var sendAlone = Response{Status: protocol.StatusDeclined}
+// declinedResponse tells the balancer to resend a multiplexed request on a dedicated connection.
+var declinedResponse = Response{Status: protocol.StatusDeclined}
 
 // add queues a write, first flushing the batch if it is full.
 func (b *muxBatch) add(stream uint32, w engine.Write) error {

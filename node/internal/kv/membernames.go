@@ -46,11 +46,11 @@ func (m *Machine) allowName(name string, allowed bool) Status {
 	return StatusOK
 }
 
-func (s memberNames) appendTo(b []byte) []byte {
-	b = appendUvarints(b, uint64(len(s)))
-	for _, name := range slices.Sorted(maps.Keys(s)) {
+func (names memberNames) appendTo(b []byte) []byte {
+	b = appendUvarints(b, uint64(len(names)))
+	for _, name := range slices.Sorted(maps.Keys(names)) {
 		b = appendBytes(b, name)
-		b = append(b, boolByte(s[name]))
+		b = append(b, boolByte(names[name]))
 	}
 	return b
 }

@@ -321,10 +321,10 @@ func (c *call) runOnCommit(callbacks []func()) {
 }
 
 // abandon counts a goroutine as stuck until it sends on done.
-func (t *txRoute) abandon(done <-chan bool) {
-	t.stuck.Add(1)
+func (r *txRoute) abandon(done <-chan bool) {
+	r.stuck.Add(1)
 	go func() {
 		<-done
-		t.stuck.Add(-1)
+		r.stuck.Add(-1)
 	}()
 }

@@ -175,12 +175,12 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	if apiLn != nil {
 		limits := httpapi.DefaultLimits(nodeConfig)
 		limits.Hosts = cfg.AllowedHosts
-		fdLimit := connlimit.MaxClientConns(connlimit.FileLimit())
+		maxConns := connlimit.MaxClientConns(connlimit.FileLimit())
 		conns := cfg.Connections
 		if conns == 0 {
 			conns = defaultConns(nodeConfig.MemoryBytes, tlsConfig != nil, log)
 		}
-		limits.Conns = connlimit.Clamp(conns, fdLimit, "max-connections", log)
+		limits.Conns = connlimit.Clamp(conns, maxConns, "max-connections", log)
 
 		s.apiServer = s.API.NewServer(apiLn, httpserver.Config{
 			Limits:    limits,

@@ -26,7 +26,7 @@ const (
 	guestCopy      = "copy"      // runs with a copy of a member's directory
 	guestForeign   = "stranger"  // belongs to a different cluster
 	guestElsewhere = "elsewhere" // never started; provides addresses for a member to move to
-	joiningGuests  = 2           // number of guests that can join, as n4 and n5 or n6 and n7
+	joiningGuests  = 2           // how many extra nodes can join the cluster
 )
 
 func guestNames(nodes int) []string {

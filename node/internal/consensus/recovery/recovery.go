@@ -122,14 +122,14 @@ func restore(cfg engine.Config, src io.Reader, asCopy bool, log *zap.Logger) (Re
 	if d.HasNode() {
 		return Restored{}, fmt.Errorf("data directory %s is already in use by a node; empty it or use another directory", d.Path)
 	}
-	foreign, err := d.UnrelatedEntry()
+	unrelated, err := d.UnrelatedEntry()
 	if err != nil {
 		return Restored{}, err
 	}
-	if foreign != "" { // for example, dengine-up's directory has a subdirectory per node
+	if unrelated != "" { // for example, dengine-up's directory has a subdirectory per node
 		return Restored{}, fmt.Errorf(
 			"data directory %s is not empty: it contains %s, which was not created by a node; use another directory",
-			d.Path, foreign)
+			d.Path, unrelated)
 	}
 
 	memlimit.Apply()

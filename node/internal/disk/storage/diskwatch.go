@@ -13,15 +13,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ErrDiskStuck is returned while a log write is over its time limit, or while a leader is stepping
+// ErrDiskStalled is returned while a log write is over its time limit, or while a leader is stepping
 // aside because its disk is slow; see DiskWatch.
-var ErrDiskStuck = errors.New("the disk is not responding")
+var ErrDiskStalled = errors.New("the disk is not responding")
 
 // DiskWatch runs all log writes and detects when they hang or fail.
 //
 // raft sends heartbeats and empty appends independently of the goroutine that writes, so a leader
 // with a stalled disk would never be replaced. To prevent this, the transport calls Check and
-// suppresses those messages while the disk is stuck.
+// suppresses those messages while the disk is stalled.
 //
 // Stepping aside only helps if the next leader has a faster disk, and cloud volumes are often
 // throttled together, so the time limit is adaptive. A slow write raises it to twice that write's
@@ -77,7 +77,7 @@ func NewDiskWatch(timeout time.Duration, onRecovered func(took time.Duration, wr
 // outcome for a one-off stall, but repeated stalls would keep interrupting service. And if a write
 // completed just as the followers started an election, the slow node would win because of its
 // longer log. So once slow writes add up to two disk timeouts within a window of maxLimitFactor
-// disk timeouts, ReportFasterMajority returns an error wrapping ErrDiskStuck, and the leader must
+// disk timeouts, ReportFasterMajority returns an error wrapping ErrDiskStalled, and the leader must
 // step aside.
 func (w *DiskWatch) ReportFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
@@ -87,7 +87,7 @@ func (w *DiskWatch) ReportFasterMajority() error {
 		stalled += took
 	}
 	if stalled >= 2*w.timeout {
-		return fmt.Errorf("%w as quickly as a majority of the disks", ErrDiskStuck)
+		return fmt.Errorf("%w as quickly as a majority of the disks", ErrDiskStalled)
 	}
 	return nil
 }
@@ -156,22 +156,22 @@ func (w *DiskWatch) Failure() error {
 	return nil
 }
 
-// Check returns the recorded failure, if any, or an error wrapping ErrDiskStuck if the current
+// Check returns the recorded failure, if any, or an error wrapping ErrDiskStalled if the current
 // write is over the time limit.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
 	}
-	if d, op := w.stuck(); d > 0 {
-		return fmt.Errorf("%w: a write (%s) has been pending for %v", ErrDiskStuck, op, d.Round(time.Millisecond))
+	if d, op := w.currentStall(); d > 0 {
+		return fmt.Errorf("%w: a write (%s) has been pending for %v", ErrDiskStalled, op, d.Round(time.Millisecond))
 	}
 	return nil
 }
 
-// StuckFor returns how long the current write has been running if it is over the time limit, and
+// StalledFor returns how long the current write has been running if it is over the time limit, and
 // zero otherwise.
-func (w *DiskWatch) StuckFor() time.Duration {
-	d, _ := w.stuck()
+func (w *DiskWatch) StalledFor() time.Duration {
+	d, _ := w.currentStall()
 	return d
 }
 
@@ -183,13 +183,13 @@ func (w *DiskWatch) WritingFor() time.Duration {
 	return 0
 }
 
-// IsWriting reports whether a write is in progress and not stuck.
-func (w *DiskWatch) IsWriting() bool { return w.current.Load() != nil && w.StuckFor() == 0 }
+// IsWriting reports whether a write is in progress and not stalled.
+func (w *DiskWatch) IsWriting() bool { return w.current.Load() != nil && w.StalledFor() == 0 }
 
 // Stalls returns the number of finished writes that exceeded the disk timeout.
 func (w *DiskWatch) Stalls() uint64 { return w.stalls.Load() }
 
-func (w *DiskWatch) stuck() (time.Duration, string) {
+func (w *DiskWatch) currentStall() (time.Duration, string) {
 	c := w.current.Load()
 	if c == nil {
 		return 0, ""

@@ -20,10 +20,10 @@ func TestStuckDiskWritesAreDetected(t *testing.T) {
 			t.Helper()
 			_ = w.Do("slow", func() error {
 				time.Sleep(took)
-				if err := w.Check(); errors.Is(err, ErrDiskStuck) != wantStuck {
-					t.Errorf("after a disk write had run for %v, Check() = %v (should be ErrDiskStuck: %v)", took, err, wantStuck)
+				if err := w.Check(); errors.Is(err, ErrDiskStalled) != wantStuck {
+					t.Errorf("after a disk write had run for %v, Check() = %v (should be ErrDiskStalled: %v)", took, err, wantStuck)
 				}
-				if got := w.StuckFor(); wantStuck && got != took {
+				if got := w.StalledFor(); wantStuck && got != took {
 					t.Errorf("reported duration of the stuck disk write = %v, want %v", got, took)
 				}
 				return nil

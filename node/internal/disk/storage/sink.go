@@ -22,24 +22,24 @@ func (s *Snapshots) Create(
 	cleanUp := func(err error) error {
 		return errors.Join(s.withAdvice(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
-	files, err := s.files.Create(version, index, term, members, membersIndex, trans)
+	fileSink, err := s.files.Create(version, index, term, members, membersIndex, trans)
 	if err != nil {
 		return nil, cleanUp(err)
 	}
 
 	// raft creates the files with mode 0666 (before umask), and syncs their contents but not their
 	// directory entries.
-	dir := filepath.Join(s.path, files.ID()+partialSuffix)
+	dir := filepath.Join(s.path, fileSink.ID()+partialSuffix)
 	err = errors.Join(
 		os.Chmod(filepath.Join(dir, snapshotState), 0o600),
 		os.Chmod(filepath.Join(dir, snapshotMeta), 0o600),
 		durable.SyncDir(dir))
 	if err != nil {
-		_ = files.Cancel() // cleanUp removes anything left behind
+		_ = fileSink.Cancel() // cleanUp removes anything left behind
 		return nil, cleanUp(err)
 	}
 
-	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, start: time.Now()}
+	sink := &snapshotSink{SnapshotSink: fileSink, snapshots: s, index: index, term: term, start: time.Now()}
 	header := snapshotHeader(raft.SnapshotMeta{
 		Version:            version,
 		ID:                 sink.ID(),

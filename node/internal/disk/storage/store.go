@@ -33,7 +33,7 @@ type Config struct {
 	OnFailure     func(error)   // called if the log cannot be read or written; must stop the node
 	CacheBytes    int           // size limit for the in-memory cache of recent entries
 	MaxEntryBytes uint64        // maximum on-disk size of an entry
-	DiskTimeout   time.Duration // writes that take longer are considered stuck
+	DiskTimeout   time.Duration // writes that take longer are considered stalled
 
 	// BeforeWrite, if non-nil, is called before every write of the log, term or vote. Returning an
 	// error fails the write. The simulator uses it to slow down disks.
@@ -45,7 +45,7 @@ type Config struct {
 	// Raft returns the raft instance using the Store, or nil if it has not started yet. Until it
 	// has, StoreLogs is fully synchronous. Leave the field nil if the Store is used without raft.
 	Raft func() *raft.Raft
-	// OnRecovered is called when a stuck write finally completes or fails.
+	// OnRecovered is called when a stalled write finally completes or fails.
 	OnRecovered func(took time.Duration, write string)
 
 	// SnapshotInterval is how often to check whether a snapshot is due. Up to 100% jitter is added.

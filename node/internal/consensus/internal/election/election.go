@@ -169,7 +169,7 @@ type Elections struct {
 	nextSuspicion chan struct{} // closed and replaced whenever a suspicion is raised
 }
 
-// New returns a new Elections. Call Run to start it.
+// New returns a new Elections. Call Start to launch its goroutines.
 func New(cfg Config) *Elections {
 	e := &Elections{
 		cfg:           cfg,
@@ -186,8 +186,8 @@ func New(cfg Config) *Elections {
 	return e
 }
 
-// Run starts the background goroutines, which exit when ctx is done.
-func (e *Elections) Run(ctx context.Context) {
+// Start launches the background goroutines, which exit when ctx is done.
+func (e *Elections) Start(ctx context.Context) {
 	e.cfg.Tasks.Go(func() { e.watchLeader(ctx) })
 	e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })
 	e.cfg.Tasks.Go(func() { e.watchSilence(ctx) })

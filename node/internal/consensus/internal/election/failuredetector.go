@@ -16,9 +16,9 @@ const (
 	// silenceTicks is the number of ticks per heartbeat timeout.
 	silenceTicks = 20
 
-	// noLeaderTicks is how long after its last contact a node with no known leader waits before
-	// seeking an election. Granting a vote counts as contact, so the candidate has this long to
-	// win.
+	// noLeaderTicks is how long a node with no known leader waits before seeking an election,
+	// measured from its last contact. Granting a vote restarts the wait, which gives the candidate
+	// time to win.
 	noLeaderTicks = 6
 
 	// startTicks is used instead of noLeaderTicks if the node hasn't heard from a leader since it

@@ -47,10 +47,10 @@ type rejectionError struct {
 	cause   int
 }
 
-func (r rejectionError) Error() string { return r.message }
+func (e rejectionError) Error() string { return e.message }
 
-func (r rejectionError) Is(target error) bool {
-	return target == outcome.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(rejectionCauses, target))
+func (e rejectionError) Is(target error) bool {
+	return target == outcome.ErrNotApplied || (e.cause >= 0 && e.cause == slices.Index(rejectionCauses, target))
 }
 
 // deliver sends the outcome on rejected if r says that the write will never appear in the log.

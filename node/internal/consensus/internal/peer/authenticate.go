@@ -89,9 +89,9 @@ const (
 	discoveryProof = "discovery" // see DiscoveryResponse.KnowsKey
 )
 
-// ErrNoKey is returned when a node claims to be a member but cannot prove that it knows the cluster
+// ErrKeyNotProven is returned when a node claims to be a member but cannot prove that it knows the cluster
 // key.
-var ErrNoKey = errors.New("the node did not prove that it knows the cluster key")
+var ErrKeyNotProven = errors.New("the node did not prove that it knows the cluster key")
 
 // prove computes a proof of the given kind over parts.
 func prove(key, kind string, parts ...string) string {
@@ -187,7 +187,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 		return creds, errors.New(c.Error)
 	case c.NeedsKey && p.Incarnations.knows(h.To):
 		return creds, fmt.Errorf("%w: member %s had the key before, but a different process is now answering at its address",
-			ErrNoKey, h.To)
+			ErrKeyNotProven, h.To)
 	case c.NeedsKey:
 		creds.Lineage = identity.Lineage()
 		creds.Others = p.incarnationsFor(h.To)
@@ -195,7 +195,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 		// the history from there.
 		creds.Others[h.Member] = h.incarnationHistory
 	case !validProof(c.Proof, key, acceptorProof, transcript...):
-		return creds, ErrNoKey
+		return creds, ErrKeyNotProven
 	}
 
 	creds.Requested = p.Incarnations.history(c.Request...).Requested
@@ -210,7 +210,7 @@ func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, 
 		key = creds.Lineage[0].Key
 	}
 	if !validProof(creds.Proof, key, callerProof, string(kind), string(raw), c.Nonce) {
-		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
+		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrKeyNotProven)
 	}
 	return key, nil
 }

@@ -30,12 +30,12 @@ func TestHandshakeVerifiesClusterIDAndSecretKey(t *testing.T) {
 		"caller has the wrong key": {
 			caller:   lineage(cluster("c", "guess")),
 			acceptor: lineage(cluster("c", "k")),
-			wantErr:  ErrNoKey.Error(),
+			wantErr:  ErrKeyNotProven.Error(),
 		},
 		"caller has no key": {
 			caller:   lineage(cluster("c", "")),
 			acceptor: lineage(cluster("c", "k")),
-			wantErr:  ErrNoKey.Error(),
+			wantErr:  ErrKeyNotProven.Error(),
 		},
 		"new node receives the key": {
 			caller:   lineage(cluster("c", "k"), cluster("b", "l")),
@@ -124,7 +124,7 @@ func TestClusterSecretIsSentOnlyToNewNodes(t *testing.T) {
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	startRaft(a, testHandlers())
 
-	for _, want := range []error{nil, ErrNoKey} {
+	for _, want := range []error{nil, ErrKeyNotProven} {
 		a.Node.(*fakeNode).lineage = nil
 		conn, err := b.connectTo(t.Context(), streamRPC, "a", a.Addr().String())
 		if conn != nil {
@@ -201,8 +201,8 @@ func TestHandshakeCredentialsCannotBeReplayed(t *testing.T) {
 		"different hello":       errOnly(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
 		"reflected proof":       errOnly(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
 	} {
-		if !errors.Is(err, ErrNoKey) {
-			t.Errorf("%s: authenticate error = %v, want ErrNoKey", name, err)
+		if !errors.Is(err, ErrKeyNotProven) {
+			t.Errorf("%s: authenticate error = %v, want ErrKeyNotProven", name, err)
 		}
 	}
 }

@@ -251,7 +251,7 @@ func (p *Port) probeSpares(member string) {
 // whether this node has caught up with a leader, in which case the list returned by members is
 // current.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string, upToDate func() bool) {
-	announce := sync.OnceFunc(func() {
+	logAllSeen := sync.OnceFunc(func() {
 		p.Log.Info("all members have seen this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
 
@@ -259,7 +259,7 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string, upToD
 	for {
 		canPrune := !pruned && upToDate()
 		if p.Refill(ctx, members(), p.Timeout) {
-			announce()
+			logAllSeen()
 			if canPrune {
 				pruned = true
 				p.logSaveError(p.Incarnations.prune())

@@ -224,7 +224,7 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error
 		case err != nil:
 			err = fmt.Errorf("%s is not responding at its address %s: %w", h.From, addr, err)
 		case !resp.KnowsKey(p.Node.Identity().KeyFor(h.Cluster), h.Cluster):
-			err = fmt.Errorf("%s has the address %s, but a different node is answering there: %w", h.From, addr, ErrNoKey)
+			err = fmt.Errorf("%s has the address %s, but a different node is answering there: %w", h.From, addr, ErrKeyNotProven)
 		case resp.Member != h.Member:
 			err = fmt.Errorf("%s has the address %s, but member %s is answering there instead of member %s",
 				h.From, addr, resp.Member, h.Member)

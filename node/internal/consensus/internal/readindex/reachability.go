@@ -19,10 +19,10 @@ const maxUnansweredChecks = 3
 // linearizable reads. Receiving appends doesn't prove that, because they arrive on connections
 // opened by the leader.
 type reachability struct {
-	reader    *Reader
-	client    *peer.ReadIndexClient
-	responded atomic.Bool                   // set if the leader has responded since the last check
-	failed    atomic.Pointer[raft.ServerID] // the unreachable leader, if any
+	reader            *Reader
+	client            *peer.ReadIndexClient
+	responded         atomic.Bool                   // set if the leader has responded since the last check
+	unreachableLeader atomic.Pointer[raft.ServerID] // the unreachable leader, if any
 }
 
 func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.responded.Store(true) }
@@ -51,14 +51,14 @@ func (c *reachability) run() {
 		if responded || !following || current != leader {
 			leader = current
 			unanswered = 0
-			c.failed.Store(nil)
+			c.unreachableLeader.Store(nil)
 		} else if lastAppend.After(previousAppend) {
 			unanswered++
 		}
 		previousAppend = lastAppend
 
 		if unanswered >= maxUnansweredChecks {
-			c.failed.Store(new(leader))
+			c.unreachableLeader.Store(new(leader))
 		}
 		if following {
 			c.client.CloseAllExcept(string(leader))
@@ -70,14 +70,14 @@ func (c *reachability) run() {
 // An unreachableError reports that this node cannot connect to the leader.
 type unreachableError string
 
-func (u unreachableError) Error() string { return string(u) }
+func (e unreachableError) Error() string { return string(e) }
 func (unreachableError) Unwrap() error   { return outcome.ErrLeaderUnreachable }
 
 // LeaderUnreachable returns an error wrapping ErrLeaderUnreachable if this node is receiving the
 // leader's appends but cannot connect to it. Otherwise, it returns nil.
 func (r *Reader) LeaderUnreachable() error {
 	leader := r.Replica.Leader()
-	if failed := r.reachability.failed.Load(); failed == nil || *failed != leader {
+	if unreachableLeader := r.reachability.unreachableLeader.Load(); unreachableLeader == nil || *unreachableLeader != leader {
 		return nil
 	}
 

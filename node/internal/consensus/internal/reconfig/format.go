@@ -22,17 +22,17 @@ func (r *Reconfigurer) CheckFormat(format uint64) error {
 	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
-	behind, _ := r.membersBlockingFormat(format)
-	if len(behind) == 0 { // upgradeFormat just hasn't run yet
+	blockers, _ := r.membersBlockingFormat(format)
+	if len(blockers) == 0 { // upgradeFormat just hasn't run yet
 		return ErrOldVersions
 	}
-	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(behind, ", "))
+	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(blockers, ", "))
 }
 
 // membersBlockingFormat returns a description of each member that is not known to support format.
 // That includes members that haven't responded to this leader recently, since their version is
 // unknown. allResponsive is false if there are any of those.
-func (r *Reconfigurer) membersBlockingFormat(format uint64) (behind []string, allResponsive bool) {
+func (r *Reconfigurer) membersBlockingFormat(format uint64) (blockers []string, allResponsive bool) {
 	term := r.Replica.Raft.CurrentTerm()
 	allResponsive = true
 	for _, m := range r.Replica.Members() {
@@ -41,14 +41,14 @@ func (r *Reconfigurer) membersBlockingFormat(format uint64) (behind []string, al
 		case id == r.Replica.Self && kv.ReadableFormat >= format:
 		case id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat:
 			allResponsive = false
-			behind = append(behind, m.Name+" is not responding")
+			blockers = append(blockers, m.Name+" is not responding")
 		case id == r.Replica.Self || r.PeerProgress.ReadableFormat(id) < format:
-			behind = append(behind, m.Name+" is running an older version")
+			blockers = append(blockers, m.Name+" is running an older version")
 		}
 	}
 
-	slices.Sort(behind)
-	return behind, allResponsive
+	slices.Sort(blockers)
+	return blockers, allResponsive
 }
 
 // upgradeFormat upgrades the state to the newest format that all members, including learners, can
@@ -69,7 +69,7 @@ func (r *Reconfigurer) upgradeFormat(ctx context.Context) {
 
 	next := uint64(kv.ReadableFormat)
 	for {
-		if behind, _ := r.membersBlockingFormat(next); len(behind) == 0 {
+		if blockers, _ := r.membersBlockingFormat(next); len(blockers) == 0 {
 			break
 		}
 		next--

@@ -48,10 +48,10 @@ type JoinerConfig struct {
 // NewJoiner returns a Joiner for a data directory. It also opens the Raft port, because the two
 // depend on each other: the port uses the Joiner to check callers, and the Joiner uses the port to
 // contact other nodes. The caller must close Joiner.Port.
-func NewJoiner(cfg JoinerConfig, port peer.Config) (j *Joiner, err error) {
+func NewJoiner(cfg JoinerConfig, portCfg peer.Config) (j *Joiner, err error) {
 	j = &Joiner{JoinerConfig: cfg, admitted: make(chan struct{}, 1)}
-	port.Node = j
-	j.Port, err = peer.Listen(port)
+	portCfg.Node = j
+	j.Port, err = peer.Listen(portCfg)
 	if err != nil {
 		return nil, err
 	}
@@ -311,7 +311,7 @@ func (j *Joiner) requestJoin() (rejection peer.DiscoveryResponse) {
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
 	if lineage != nil && !j.peerKnowsKey(lineage[0]) {
 		return fmt.Errorf("%w: %s offered a key for cluster %s to %s, but none of the nodes in %s's settings has that key",
-			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Local.Name, j.Local.Name)
+			peer.ErrKeyNotProven, h.From.Name, h.From.Cluster, j.Local.Name, j.Local.Name)
 	}
 
 	j.mu.Lock()

@@ -362,8 +362,8 @@ func (r *Reconfigurer) setNameAllowed(ctx context.Context, name string, allowed 
 		}
 
 		r.CheckNow() // it may now be possible to upgrade the format
-		behind, allResponsive := r.membersBlockingFormat(kv.OpMemberName.Introduced())
-		needsUpgrade := len(behind) > 0 && allResponsive
+		blockers, allResponsive := r.membersBlockingFormat(kv.OpMemberName.Introduced())
+		needsUpgrade := len(blockers) > 0 && allResponsive
 		if needsUpgrade || time.Since(start) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, leaderRetryDelay) {
 			return err
 		}

@@ -55,10 +55,10 @@ type earlyAckFuture struct {
 	start time.Time
 }
 
-func (a *earlyAckFuture) Error() error                          { return nil }
-func (a *earlyAckFuture) Start() time.Time                      { return a.start }
-func (a *earlyAckFuture) Request() *raft.AppendEntriesRequest   { return a.args }
-func (a *earlyAckFuture) Response() *raft.AppendEntriesResponse { return a.resp }
+func (f *earlyAckFuture) Error() error                          { return nil }
+func (f *earlyAckFuture) Start() time.Time                      { return f.start }
+func (f *earlyAckFuture) Request() *raft.AppendEntriesRequest   { return f.args }
+func (f *earlyAckFuture) Response() *raft.AppendEntriesResponse { return f.resp }
 
 // AppendEntries implements raft.AppendPipeline.
 func (e *earlyAckPipeline) AppendEntries(
@@ -68,11 +68,11 @@ func (e *earlyAckPipeline) AppendEntries(
 		RPCHeader: args.RPCHeader, Term: args.Term, LastLog: args.PrevLogEntry + uint64(len(args.Entries)), Success: true,
 	}
 
-	a := &earlyAckFuture{args, resp, time.Now()}
+	f := &earlyAckFuture{args, resp, time.Now()}
 	select {
-	case e.appends <- a:
-		e.responses <- a
-		return a, nil
+	case e.appends <- f:
+		e.responses <- f
+		return f, nil
 	case <-e.ctx.Done():
 		return nil, raft.ErrPipelineShutdown
 	}
@@ -86,9 +86,9 @@ func (e *earlyAckPipeline) send() {
 	defer e.cancel()
 	for {
 		select {
-		case a := <-e.appends:
-			time.Sleep(time.Until(a.start.Add(earlyAckDelay)))
-			if _, err := e.AppendPipeline.AppendEntries(a.args, new(raft.AppendEntriesResponse)); err != nil {
+		case f := <-e.appends:
+			time.Sleep(time.Until(f.start.Add(earlyAckDelay)))
+			if _, err := e.AppendPipeline.AppendEntries(f.args, new(raft.AppendEntriesResponse)); err != nil {
 				return
 			}
 		case <-e.ctx.Done():

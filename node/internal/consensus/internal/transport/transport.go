@@ -57,7 +57,7 @@ type Transport struct {
 	tally           voteTally                     // votes in our own most recent election
 	voteRequestTerm atomic.Uint64                 // see VoteRequestTerm; written only by dispatch
 	lastSupport     atomic.Pointer[supportRecord] // nil if we have never supported an election
-	pendingVotes    atomic.Int32                  // number of vote requests held by delayVote
+	delayedVotes    atomic.Int32                  // number of vote requests held by delayVote
 
 	// Leader state for replication and heartbeats; see leadertimeout.go.
 	failures       sync.Map     // peer id -> latest replicationFailure; deleted on success

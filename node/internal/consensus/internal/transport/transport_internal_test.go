@@ -19,7 +19,7 @@ func TestNodeSendsNoRaftRPCsWhileItsDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
 	defer harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })()
-	for disk.StuckFor() == 0 { // spin until the clock advances
+	for disk.StalledFor() == 0 { // spin until the clock advances
 	}
 	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
 
@@ -38,8 +38,8 @@ func TestNodeSendsNoRaftRPCsWhileItsDiskIsStalled(t *testing.T) {
 			return err
 		},
 	} {
-		if err := send(); !errors.Is(err, storage.ErrDiskStuck) {
-			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStuck", name, err)
+		if err := send(); !errors.Is(err, storage.ErrDiskStalled) {
+			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStalled", name, err)
 		}
 	}
 }
@@ -214,8 +214,8 @@ func TestRPCsAreRejectedWhileDiskIsStalled(t *testing.T) {
 
 		release := harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })
 		start := time.Now()
-		if _, err := offer(); !errors.Is(err, storage.ErrDiskStuck) {
-			t.Errorf("RPC during a disk stall returned %v, want ErrDiskStuck", err)
+		if _, err := offer(); !errors.Is(err, storage.ErrDiskStalled) {
+			t.Errorf("RPC during a disk stall returned %v, want ErrDiskStalled", err)
 		}
 		if elapsed := time.Since(start); elapsed < time.Second {
 			t.Errorf("RPC during a disk stall returned after %v, want at least 1s", elapsed)

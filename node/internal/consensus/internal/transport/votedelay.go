@@ -35,10 +35,10 @@ func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.R
 		return rpc
 	}
 
-	t.pendingVotes.Add(1)
+	t.delayedVotes.Add(1)
 	responses := make(chan raft.RPCResponse, 1)
 	t.wg.Go(func() {
-		defer t.pendingVotes.Add(-1)
+		defer t.delayedVotes.Add(-1)
 		select {
 		case resp := <-responses: // raft is now in the new term, so the old lease can't be extended
 			clock.Sleep(t.ctx, t.remainingVoteDelay(s))
@@ -51,7 +51,7 @@ func (t *Transport) delayVote(rpc raft.RPC, req *raft.RequestVoteRequest) raft.R
 
 // IsDelayingVote reports whether a vote is waiting for the old leader's lease to expire.
 func (t *Transport) IsDelayingVote() bool {
-	return t.pendingVotes.Load() > 0 && t.remainingVoteDelay(t.lastSupport.Load()) > 0
+	return t.delayedVotes.Load() > 0 && t.remainingVoteDelay(t.lastSupport.Load()) > 0
 }
 
 // remainingVoteDelay returns the time remaining on any lease granted after s was recorded.
