@@ -42,11 +42,28 @@ QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 
 # The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.
 ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./node/internal/consensus/sim
-ESSENTIAL := TestREADME TestReferenceSettingsAreUpToDate TestReferenceCommandsAreUpToDate TestReferenceMetricsAreUpToDate \
-	TestImports TestPackagesImportOnlyLowerLayers TestMarkdownLinksResolve TestDocsHaveNoStaleReferences TestRunPatternsMatchExistingTests \
-	TestWritesResumeQuicklyAfterLeaderCrash TestSilentLeaderIsReplacedQuickly TestWritesContinueDuringLeaderShutdown TestMajorityElectsLeaderImmediately \
-	TestRetriedWriteReturnsOriginalResult TestForwardedWritesSurviveLeadershipTransfers TestLinearizableReadsAreFreshAndBatched TestLeaderWithHungDiskIsDeposed \
-	TestRestartKeepsIdentityAndData TestWipedNodeRejoinsAsVoter TestRecoverFromLostMajority TestFenceSurvivesRestart
+ESSENTIAL := \
+	TestREADME \
+	TestReferenceSettingsAreUpToDate \
+	TestReferenceCommandsAreUpToDate \
+	TestReferenceMetricsAreUpToDate \
+	TestPackagesHaveNoForbiddenDependencies \
+	TestPackagesImportOnlyLowerLayers \
+	TestMarkdownLinksResolve \
+	TestDocsHaveNoStaleReferences \
+	TestScriptsSelectOnlyTestsThatExist \
+	TestWritesResumeQuicklyAfterLeaderCrash \
+	TestSilentLeaderIsReplacedQuickly \
+	TestWritesContinueDuringLeaderShutdown \
+	TestLeaderIsElectedAsSoonAsMajorityIsRunning \
+	TestRetriedWriteReturnsOriginalResult \
+	TestForwardedWritesSurviveLeadershipTransfers \
+	TestLinearizableReadsAreFreshAndBatched \
+	TestLeaderWithHungDiskIsDeposed \
+	TestRestartKeepsIdentityAndData \
+	TestWipedNodeRejoinsAsVoter \
+	TestSurvivorCanRebuildClusterAfterMajorityIsLost \
+	TestSupersededClusterStaysDisabledAfterRestart
 ESSENTIAL_PATTERN := '^($(subst $() ,|,$(ESSENTIAL)))$$'
 
 # Tests that cannot run on this machine append a NOT TESTED line to this file.
@@ -140,7 +157,7 @@ chaos: ## inject faults and check the histories with Porcupine (45 minutes)
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
 
 chaos-broken: ## check that each chaos workload catches deliberately broken nodes (4 minutes)
-	DENGINE_TEST_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
+	DENGINE_TEST_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEachWorkloadDetectsDeliberateBugs ./test/chaos
 
 # BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a quick estimate.
 compare: ## check for performance regressions against revision BASE (12 minutes)
