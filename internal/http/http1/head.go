@@ -192,8 +192,8 @@ func (h *Head) checkTarget() *protocol.Problem {
 	return nil
 }
 
-// TLSRecord is the first byte of a TLS handshake. It can never start an HTTP request.
-const TLSRecord = 0x16
+// TLSHandshakeByte is the first byte of a TLS handshake. It can never start an HTTP request.
+const TLSHandshakeByte = 0x16
 
 // CheckProtocol returns an error if the first bytes of a connection belong to a protocol other than
 // HTTP/1. Without this check, fasthttp would either wait for a newline or return a generic error.
@@ -201,7 +201,7 @@ func CheckProtocol(start []byte) *protocol.Problem {
 	const noMethod = "invalid HTTP/1.1: a request must start with a method"
 	var problem *protocol.Problem
 	switch {
-	case bytes.HasPrefix(start, []byte{TLSRecord}):
+	case bytes.HasPrefix(start, []byte{TLSHandshakeByte}):
 		problem = protocol.BadRequest(noMethod)
 		problem.Warning = "a client tried TLS, but this port accepts only HTTP/1.1; " +
 			"use http:// instead of https:// in the client's URL"

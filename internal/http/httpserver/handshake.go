@@ -35,7 +35,7 @@ func (c *Conn) handshake() bool {
 	start, _ := r.Peek(r.Buffered()) // cannot fail
 	c.socket.Unread(start)
 	if s.config.TLS != nil {
-		if start[0] == http1.TLSRecord {
+		if start[0] == http1.TLSHandshakeByte {
 			return c.handshakeTLS()
 		}
 		s.plain.Add(1)

@@ -23,7 +23,7 @@ var errDraining = errors.New("the balancer is draining")
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
 func parsePollWait(api retry.API, target []byte) time.Duration {
 	_, query, _ := bytes.Cut(target, []byte("?"))
-	isRead := api == retry.APIKey || api == retry.APIScan
+	isRead := api == retry.APIGet || api == retry.APIScan
 	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
 		return 0
 	}

@@ -16,9 +16,9 @@ type API uint8
 
 const (
 	APINone     API = iota // not part of the node API
-	APIKey                 // single-key read
+	APIGet                 // single-key read
 	APIScan                // range read, using GET
-	APIMulti               // multi-key read, using POST
+	APIGetMany             // multi-key read, using POST
 	APIWrite               // write that is deduplicated by sequence number
 	APIBatch               // several writes, each deduplicated by its own idempotency key
 	APIInternal            // internal traffic between nodes and balancers
@@ -45,13 +45,13 @@ func MatchAPI(method, target []byte) API {
 	case isKV && isRead:
 		return APIScan
 	case isKey && isRead:
-		return APIKey
+		return APIGet
 	case isKV && isPost, isKey && changesKey, isPost && string(path) == protocol.PathTxn:
 		return APIWrite
 	case isPost && string(path) == protocol.PathBatch:
 		return APIBatch
 	case isPost && string(path) == protocol.PathGetMany:
-		return APIMulti
+		return APIGetMany
 	}
 	return APINone
 }
@@ -73,7 +73,7 @@ func (r ReadPaths) Classify(method, target []byte, api API) Class {
 		readMethod, readPath, _ := strings.Cut(read, " ")
 		return readMethod == string(method) && readPath == string(path)
 	}
-	if api == APIMulti || slices.ContainsFunc(r, isRead) {
+	if api == APIGetMany || slices.ContainsFunc(r, isRead) {
 		return Read
 	}
 	return Write

@@ -47,9 +47,9 @@ func TestRequestsAreClassifiedAsReadsOrWrites(t *testing.T) {
 func TestCustomRoutesAreNotMistakenForBuiltInAPI(t *testing.T) {
 	t.Parallel()
 	for request, want := range map[[2]string]API{
-		{"GET", "/kv/a"}:                      APIKey,
-		{"HEAD", "/kv/a?consistency=lease"}:   APIKey,
-		{"GET", "/kv/a/b//c"}:                 APIKey,
+		{"GET", "/kv/a"}:                      APIGet,
+		{"HEAD", "/kv/a?consistency=lease"}:   APIGet,
+		{"GET", "/kv/a/b//c"}:                 APIGet,
 		{"GET", "/kv"}:                        APIScan,
 		{"GET", "/kv?prefix=a"}:               APIScan,
 		{"POST", "/kv"}:                       APIWrite,
@@ -58,7 +58,7 @@ func TestCustomRoutesAreNotMistakenForBuiltInAPI(t *testing.T) {
 		{"PUT", "/kv/.a..b/..c/...%2e/100%"}:  APIWrite,
 		{"DELETE", "/kv/%2e%2ea"}:             APIWrite,
 		{"PUT", "/kv/get"}:                    APIWrite,
-		{"POST", "/kv/get?consistency=lease"}: APIMulti,
+		{"POST", "/kv/get?consistency=lease"}: APIGetMany,
 		{"PUT", "/kv/../incr/a"}:              APIWrite, // applications cannot have routes under /kv
 		{"POST", "/kv/txn"}:                   APIWrite,
 		{"POST", "/dengine/session"}:          APIInternal,

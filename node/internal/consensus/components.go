@@ -162,14 +162,14 @@ func (c *components) wireCallbacks() {
 
 	// The role reporter uses these to work out whether the node is ready.
 	c.roleComponents = role.Components{
-		Replica:             c.replica,
-		HasCaughtUp:         c.reads.Freshness.HasCaughtUp,
-		LeaderUnreachable:   c.reads.LeaderUnreachable,
-		CheckFitness:        c.checkFitness,
-		SlowestWrite:        c.store.Disk.SlowestInTerm,
-		Transferring:        c.transport.IsTransferring,
-		ElectionRequestedAt: c.elections.PolledAt,
-		IncomingSnapshot:    c.transport.IncomingSnapshot.Load,
-		OnRoleChange:        c.elections.Wake,
+		Replica:              c.replica,
+		HasCaughtUp:          c.reads.Freshness.HasCaughtUp,
+		CheckLeaderReachable: c.reads.CheckLeaderReachable,
+		CheckFitness:         c.checkFitness,
+		SlowestWrite:         c.store.Disk.SlowestInTerm,
+		Transferring:         c.transport.IsTransferring,
+		ElectionRequestedAt:  c.elections.PolledAt,
+		IncomingSnapshot:     c.transport.IncomingSnapshot.Load,
+		OnRoleChange:         c.elections.Wake,
 	}
 }

@@ -64,7 +64,7 @@ func (g *Group) Check(cond Condition) error {
 	case c == nil:
 		return g.startingError()
 	case cond == CaughtUp && !c.reads.Freshness.HasCaughtUp():
-		return cmp.Or(c.reads.LeaderUnreachable(), g.startingError())
+		return cmp.Or(c.reads.CheckLeaderReachable(), g.startingError())
 	case cond == Leading:
 		return c.checkLeader()
 	}

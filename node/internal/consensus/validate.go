@@ -20,7 +20,7 @@ func (c Config) Validate() error {
 	}
 
 	c = c.WithDefaults()
-	if err := c.validateNames(); err != nil {
+	if err := c.validateBasics(); err != nil {
 		return err
 	}
 
@@ -51,7 +51,7 @@ func (c Config) Validate() error {
 	return validate.ListenAddr("raft", c.RaftListen)
 }
 
-func (c Config) validateNames() error {
+func (c Config) validateBasics() error {
 	if c.ID == "" {
 		return errors.New("id is missing; set either cluster, or id and initial-cluster; " +
 			"for a single node, use --cluster localhost --data-dir data")

@@ -33,8 +33,8 @@ func (m *Machine) AddedNames() (out []string) {
 	return out
 }
 
-// allowName executes OpMemberName.
-func (m *Machine) allowName(name string, allowed bool) Status {
+// setNameAllowed executes OpMemberName.
+func (m *Machine) setNameAllowed(name string, allowed bool) Status {
 	if _, known := m.names[name]; !known && len(m.names) >= maxMemberNames {
 		return StatusFull
 	}

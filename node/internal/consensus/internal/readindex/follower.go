@@ -92,7 +92,7 @@ func (f *follower) requestIndex(leader raft.ServerID, round *Round) (zero peer.R
 
 	f.client.CloseAllExcept(string(leader))
 	for {
-		if err := r.LeaderUnreachable(); err != nil {
+		if err := r.CheckLeaderReachable(); err != nil {
 			return zero, err
 		}
 

@@ -73,9 +73,9 @@ type unreachableError string
 func (e unreachableError) Error() string { return string(e) }
 func (unreachableError) Unwrap() error   { return outcome.ErrLeaderUnreachable }
 
-// LeaderUnreachable returns an error wrapping ErrLeaderUnreachable if this node is receiving the
+// CheckLeaderReachable returns an error wrapping ErrLeaderUnreachable if this node is receiving the
 // leader's appends but cannot connect to it. Otherwise, it returns nil.
-func (r *Reader) LeaderUnreachable() error {
+func (r *Reader) CheckLeaderReachable() error {
 	leader := r.Replica.Leader()
 	if unreachableLeader := r.reachability.unreachableLeader.Load(); unreachableLeader == nil || *unreachableLeader != leader {
 		return nil

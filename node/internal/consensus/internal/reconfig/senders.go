@@ -57,13 +57,13 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	votersAgainst := make(map[string]bool)
 	// addrs includes this node, so its own log counts too.
 	j.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
-		witness, _ := members.Find(resp.Member)
+		responder, _ := members.Find(resp.Member)
 		switch {
 		case len(resp.Members) == 0 || resp.Name == caller.Name || !resp.KnowsKey(key, caller.Cluster):
 		case resp.Members[caller.ID] == caller.Name:
 			listed = true
 			cancel()
-		case witness.Voter || len(members) == 0:
+		case responder.Voter || len(members) == 0:
 			votersAgainst[resp.Member] = true
 		}
 	})

@@ -65,9 +65,9 @@ type Components struct {
 	Replica *raftstate.Replica
 	// HasCaughtUp reports whether the node has caught up with the leader since it started.
 	HasCaughtUp func() bool
-	// LeaderUnreachable returns an error if the node cannot connect to the leader; see
-	// readindex.Reader.LeaderUnreachable.
-	LeaderUnreachable func() error
+	// CheckLeaderReachable returns an error if the node cannot connect to the leader; see
+	// readindex.Reader.CheckLeaderReachable.
+	CheckLeaderReachable func() error
 	// CheckFitness returns an error if the disk has stalled or failed, or if the node is stepping
 	// aside.
 	CheckFitness func() error
@@ -291,7 +291,7 @@ func (r *Reporter) whyNotPrimary(c *Components, voters []raft.ServerID, term uin
 
 // describeFollower records in out whether the follower is ready to serve, and if not, why.
 func (r *Reporter) describeFollower(c *Components, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
-	unreachable := c.LeaderUnreachable()
+	unreachable := c.CheckLeaderReachable()
 	switch {
 	case out.Leader.ID == "":
 		out.Reason = "it has no known leader"
@@ -338,7 +338,7 @@ func (r *Reporter) describeCatchUp(c *Components, out *healthcheck.Report, lastA
 
 	percent := catchUpPercent(out.Applied, out.Commit, snapshot)
 	out.CatchUpPercent = &percent
-	if c.LeaderUnreachable() == nil {
+	if c.CheckLeaderReachable() == nil {
 		out.Reason = fmt.Sprintf("catching up, %d%%", percent)
 	}
 }
