@@ -22,7 +22,7 @@ func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthchec
 	return prober.Check(t.Context(), "", 0)
 }
 
-func TestStandbyNeedsReplicaEndpointIfPrimaryPathIsCustom(t *testing.T) {
+func TestStandbyFailsHealthCheckWithoutReplicaEndpoint(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name             string
@@ -50,7 +50,7 @@ func TestStandbyNeedsReplicaEndpointIfPrimaryPathIsCustom(t *testing.T) {
 	}
 }
 
-func TestReadOnlyEndpointDoesNotMakePrimaryLookLikeReplica(t *testing.T) {
+func TestPrimaryThatServesReadsIsNotMistakenForReplica(t *testing.T) {
 	t.Parallel()
 	b := startBackend(t)
 	checks := healthcheck.Checks{IsDatabase: true, PrimaryPath: "/primary", ReplicaPath: "/read-only"}
@@ -84,7 +84,7 @@ func TestThirdPartyBackendPassesCheckDespiteTruncatedBody(t *testing.T) {
 	}
 }
 
-func TestTLSErrorDoesNotBlamePrimaryPathSetting(t *testing.T) {
+func TestTLSFailureIsNotReportedAsWrongPath(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()

@@ -19,7 +19,7 @@ func TestReadsSurviveNodeFailure(t *testing.T) {
 	// client's timeout, so that a read that no node serves is failed by the balancer.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
 	if resp := c.Do("PUT", "http://"+c.Frontend+"/kv/a", "v"); resp.Status != 200 {
-		t.Fatalf("PUT before any fault: response = %+v, want status 200", resp)
+		t.Fatalf("initial PUT did not return status 200; response: %+v", resp)
 	}
 
 	for _, f := range []struct {

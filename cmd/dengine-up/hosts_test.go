@@ -11,7 +11,7 @@ import (
 
 // With --public, other containers can reach the cluster by its service name, but arbitrary domains
 // are still rejected.
-func TestPublicClusterAcceptsOnlyAllowedHosts(t *testing.T) {
+func TestPublicClusterRejectsUnknownHostHeader(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--public", "--allowed-hosts", "Store,kv.test.svc")
 
@@ -33,7 +33,7 @@ func TestPublicClusterAcceptsOnlyAllowedHosts(t *testing.T) {
 		}
 		resp.Body.Close()
 		if resp.StatusCode != want {
-			t.Errorf("status for Host %s = %d, want %d", host, resp.StatusCode, want)
+			t.Errorf("request with Host header %s: status = %d, want %d", host, resp.StatusCode, want)
 		}
 	}
 }

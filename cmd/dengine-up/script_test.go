@@ -73,7 +73,7 @@ func TestDetachFlagClosesInheritedFileDescriptors(t *testing.T) {
 	out, err := cmd.CombinedOutput()
 	writer.Close()
 	if err != nil {
-		t.Fatalf("--detach: %v: %s", err, out)
+		t.Fatalf("dengine-up --detach failed: %v; output: %s", err, out)
 	}
 	defer up.Run("down")
 
@@ -85,7 +85,7 @@ func TestDetachFlagClosesInheritedFileDescriptors(t *testing.T) {
 	}
 }
 
-func TestRestoringBackupFromStdinGivesClusterNewIdentity(t *testing.T) {
+func TestClusterGetsNewIdentityWhenRestoredFromStdin(t *testing.T) {
 	t.Parallel()
 	const backup = `{"dengine_backup":1,"keys":1,"lineage":[{"cluster":"production","key":"production-key"}]}
 {"key":"colour","value":"blue"}`
@@ -94,7 +94,7 @@ func TestRestoringBackupFromStdinGivesClusterNewIdentity(t *testing.T) {
 	cmd := up.Command("--detach", "--nodes", "1", "--data-dir", dir, "--restore", "-")
 	cmd.Stdin = strings.NewReader(backup)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("--restore -: %v: %s", err, out)
+		t.Fatalf("restoring a backup from stdin failed: %v; output: %s", err, out)
 	}
 	defer up.Run("down")
 
@@ -143,7 +143,7 @@ func TestDetachingFailsIfClusterIsStoppedDuringStartup(t *testing.T) {
 }
 
 // The network fault commands only accept node names. For a cluster without relays, see
-// TestCommandsReportQuorumLossInJSONAndExitCodes.
+// TestCommandsReportLossOfQuorum.
 func TestNetworkFaultsCanBeInjectedAndHealed(t *testing.T) {
 	t.Parallel()
 	harness.RequireAddress(t, "127.0.0.2")

@@ -58,7 +58,7 @@ func (u user) wantSuccess(args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
 	if err != nil {
-		u.t.Errorf("%q as user %d: %v\n%s", args, u.uid, err, out)
+		u.t.Errorf("command %q failed for user ID %d: %v\n%s", args, u.uid, err, out)
 	}
 	return string(out)
 }
@@ -69,7 +69,7 @@ func (u user) wantFailure(want string, args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), want) {
-		u.t.Errorf("%q as user %d: got %v, want an error containing %q\n%s", args, u.uid, err, want, out)
+		u.t.Errorf("running %q with user ID %d returned %v, want an error containing %q\n%s", args, u.uid, err, want, out)
 	}
 	return string(out)
 }
@@ -97,12 +97,12 @@ func (u user) up(args ...string) string {
 
 // Any path to a cluster's data directory selects that cluster. If the user has only one cluster, no
 // selector is needed.
-func TestAnyPathToDataDirectorySelectsItsCluster(t *testing.T) {
+func TestClusterIsFoundByAnyPathToItsDataDirectory(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
 	path := func(name string) string { return filepath.Join(u.dir, name) }
 	if out := u.wantFailure("no dengine-up is running with user id", "status"); strings.Contains(out, "running clusters") {
-		t.Errorf("status without a cluster: got %q, want no list of running clusters", out)
+		t.Errorf("with no cluster running, the status command printed %q, want no list of running clusters", out)
 	}
 
 	long := strings.Repeat("long/", 40) + "data" // exceeds the length limit for socket paths
@@ -161,7 +161,7 @@ func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 		pasted := u.command()
 		pasted.Path, pasted.Args = "/bin/sh", []string{"sh", "-c", pasted.Path + " " + line[1] + " status --json"}
 		if out, _ := pasted.Output(); !strings.Contains(string(out), fmt.Sprintf("127.0.0.1:%d", port)) {
-			t.Errorf("status %s: got %q, want the address 127.0.0.1:%d", line[1], out, port)
+			t.Errorf("`status %s` printed %q, want it to contain 127.0.0.1:%d", line[1], out, port)
 		}
 	}
 

@@ -81,6 +81,6 @@ func TestStatusCommandRedrawsTerminalInWatchMode(t *testing.T) {
 	}
 
 	if out, _, _ := up.Run("status"); strings.Contains(out, "\x1b") {
-		t.Errorf("status without a terminal = %q, want no escape sequences", out)
+		t.Errorf("with no terminal, the status command printed %q, want no escape sequences", out)
 	}
 }

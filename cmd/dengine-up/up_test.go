@@ -21,7 +21,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestKillingLauncherLeavesNoOrphanProcesses(t *testing.T) {
+func TestChildProcessesExitWhenLauncherIsKilled(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, "--nodes", "5")
 	pids := childPIDs(t, up)
@@ -155,7 +155,7 @@ func TestFailoverIsReportedOnOneLine(t *testing.T) {
 	out, _ := runCommand(t, up, 0, "kill", "leader")
 	leader, _, ok := strings.Cut(out, " (pid ")
 	if !ok {
-		t.Errorf("kill leader: stdout = %q, want the node's name and PID", out)
+		t.Errorf("`kill leader` printed %q, want the node's name and PID", out)
 	}
 	if got := strings.Count(out, "\n"); got != 1 {
 		t.Errorf("`kill leader` printed %d lines, want 1:\n%s", got, out)
@@ -255,13 +255,13 @@ func TestStatusAndLogsCommandsWorkOnRunningCluster(t *testing.T) {
 	harness.Until(t, "the status to refresh", func() bool { return strings.Count(output.String(), "NAME ") >= 2 })
 	watch.Process.Signal(os.Interrupt)
 	if err := watch.Wait(); err != nil {
-		t.Errorf("status --watch after Ctrl-C: got %v, want exit 0", err)
+		t.Errorf("`status --watch` exited with %v after Ctrl-C, want exit code 0", err)
 	}
 }
 
 // --json works both before and after the subcommand, and the exit code of status indicates whether
 // the cluster is accepting writes.
-func TestCommandsReportQuorumLossInJSONAndExitCodes(t *testing.T) {
+func TestCommandsReportLossOfQuorum(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 	probe := func(port int) int {
@@ -283,7 +283,7 @@ func TestCommandsReportQuorumLossInJSONAndExitCodes(t *testing.T) {
 	var s status
 	decodeJSON(t, out, &s)
 	if s.Quorum.OK {
-		t.Error("--json status reports a quorum with 1 of 3 voters running")
+		t.Error("the status command reported a quorum with only 1 of 3 voters running")
 	}
 
 	out, stderr = runCommand(t, up, 3, "status")
@@ -307,7 +307,7 @@ func TestCommandsReportQuorumLossInJSONAndExitCodes(t *testing.T) {
 	var line struct{ Process string }
 	decodeJSON(t, out, &line)
 	if line.Process != "n3" {
-		t.Errorf("logs --json: process = %q, want n3", line.Process)
+		t.Errorf("`logs --json` printed a line from process %q, want n3", line.Process)
 	}
 
 	// Restoring the majority unblocks the wait command.
@@ -320,7 +320,7 @@ func TestCommandsReportQuorumLossInJSONAndExitCodes(t *testing.T) {
 
 // Starting a second cluster on the same ports fails with an error that lists the first one. If
 // dengine-up is suspended, subcommands explain how to resume it.
-func TestErrorSuggestsFixForBusyPortsOrSuspendedLauncher(t *testing.T) {
+func TestLauncherErrorsSuggestAFix(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t)
 
@@ -363,7 +363,7 @@ func TestDisconnectingFromControlSocketDoesNotAffectCluster(t *testing.T) {
 	harness.Until(t, "a log line", func() bool { return strings.Contains(output.String(), " info ") })
 	follow.Process.Signal(os.Interrupt)
 	if err := follow.Wait(); err != nil {
-		t.Errorf("logs -f after Ctrl-C: got %v, want exit 0", err)
+		t.Errorf("`logs -f` exited with %v after Ctrl-C, want exit code 0", err)
 	}
 
 	const request = "GET /logs?n=1&follow=true HTTP/1.1\r\nHost: x\r\n\r\n"

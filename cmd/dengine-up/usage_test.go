@@ -79,7 +79,7 @@ func occupy(t *testing.T, port int) {
 	t.Cleanup(func() { ln.Close() })
 }
 
-func TestCommandActsOnClusterOnlyIfAllFlagsMatchIt(t *testing.T) {
+func TestMismatchedFlagsSelectNoCluster(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	offset := s.up("--nodes 1 --data-dir data --socket link")
@@ -114,7 +114,7 @@ func TestClusterCanBeStoppedAfterItsDirectoryIsDeleted(t *testing.T) {
 	s.run(0, "dengine-up --data-dir data wait")
 }
 
-func TestPortConflictErrorSuggestsCommandWithOtherPorts(t *testing.T) {
+func TestLauncherSuggestsOtherPortsOnConflict(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	offset := harness.LauncherOffset(t)

@@ -46,7 +46,7 @@ func TestAdminSocketFallsBackToPerUserDirectory(t *testing.T) {
 	}
 	conn.Close()
 	if _, err := Dial(t.Context(), t.TempDir(), Socket); !errors.Is(err, errNotRunning) {
-		t.Errorf("Dial in another directory = %v, want %v", err, errNotRunning)
+		t.Errorf("Dial in a directory with no admin socket returned %v, want %v", err, errNotRunning)
 	}
 
 	ln.Close()

@@ -36,7 +36,7 @@ func TestCounterReportsLostAndDuplicateWrites(t *testing.T) {
 
 // After a failed precondition, the final value reveals whether the previous increment was lost or
 // duplicated.
-func TestCounterIsNoLongerUsedAfterConditionalWriteFails(t *testing.T) {
+func TestLoadGeneratorStopsUsingCounterAfterStatus412(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{
 		"1": "0 lost, 0 duplicated",
@@ -49,7 +49,7 @@ func TestCounterIsNoLongerUsedAfterConditionalWriteFails(t *testing.T) {
 
 		lost, duplicated := c.Verify(value, uint64(value[0]-'0'))
 		if got := fmt.Sprintf("%d lost, %d duplicated", lost, duplicated); got != want {
-			t.Errorf("counter with final value %q reported %s, want %s", value, got, want)
+			t.Errorf("counter ended at %q: writes were reported as %s, want %s", value, got, want)
 		}
 		if !c.Retired {
 			t.Error("counter is still in use after a write failed with status 412")

@@ -92,7 +92,7 @@ func (l closeReadListener) Accept() (net.Conn, error) {
 }
 
 // The server must not mistake its own half-close for the client's, and must still notice the client's.
-func TestHalfCloseByServerIsNotMistakenForClientDisconnect(t *testing.T) {
+func TestServerDoesNotTreatItsOwnHalfCloseAsDisconnect(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		harness.Skip(t, "only Linux reports the state of a connection")
@@ -116,12 +116,12 @@ func TestHalfCloseByServerIsNotMistakenForClientDisconnect(t *testing.T) {
 	go func() { _ = s.Serve((*testHandler)(s)) }() // an error would fail the checks below
 	connected.wantBodies("served /put abc")
 	if got, _ := io.ReadAll(disconnected.in); !strings.Contains(string(got), `"client_left"`) {
-		t.Errorf("response to the disconnected client = %.200q, want the error client_left", got)
+		t.Errorf("response to the disconnected client = %.200q, want it to contain the error code client_left", got)
 	}
 }
 
 // Clients such as "nc -N" half-close right after sending a request and then wait for the response.
-func TestWriteIsServedIfClientHalfClosesRightAfterSending(t *testing.T) {
+func TestImmediateHalfCloseDoesNotCancelWrite(t *testing.T) {
 	t.Parallel()
 	harness.RequireArrivalTimes(t)
 	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
@@ -169,6 +169,6 @@ func TestStalledUploadIsDroppedIfClientHasDisconnected(t *testing.T) {
 	close(clientGone)
 
 	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientGone.Message) {
-		t.Errorf("response to the abandoned upload = %.200q, want the error client_left", got)
+		t.Errorf("response to the abandoned upload = %.200q, want it to contain the error code client_left", got)
 	}
 }

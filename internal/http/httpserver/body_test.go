@@ -53,7 +53,7 @@ func TestHandlerCanStreamRequestBody(t *testing.T) {
 		c.send("GET" + strings.TrimPrefix(request, "PUT")) // use GET, since a delayed write would be dropped
 		_ = c.CloseWrite()
 		if got := c.readBody(); strings.HasSuffix(got, "error <nil>") {
-			t.Errorf("request %q has an invalid body, but the handler reported %q, want a read error", request, got)
+			t.Errorf("request %q: handler reported %q, want an error reading the invalid body", request, got)
 		}
 		c.wantEOF()
 	}
@@ -146,7 +146,7 @@ func TestHeaderTimeoutDoesNotApplyToBody(t *testing.T) {
 // With any framing, each part of a streamed response must reach the client immediately, and a
 // truncated response must not look complete. By default, fasthttp would buffer a body of known
 // length and send chunks to HTTP/1.0 clients.
-func TestStreamedResponseIsFlushedAndTruncationIsDetectable(t *testing.T) {
+func TestClientCanTellIfStreamedResponseIsTruncated(t *testing.T) {
 	t.Parallel()
 	for _, version := range []string{"1.1", "1.0"} {
 		for _, length := range []int{4, -1} {
@@ -253,7 +253,7 @@ func TestStreamedResponseCannotExceedContentLength(t *testing.T) {
 
 // The server must not reset a client that is still uploading, even one that asked to close the
 // connection, because a reset can discard the response.
-func TestRespondingDuringUploadDoesNotResetConnection(t *testing.T) {
+func TestEarlyResponseToUploadDoesNotResetConnection(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	for _, head := range []string{"PUT /quick HTTP/1.1\r\nConnection: close", "PUT /quick HTTP/1.0"} {
@@ -305,7 +305,7 @@ func TestHeadersStayReadableUntilStreamedResponseFinishes(t *testing.T) {
 
 	s.dial(t).send("GET /long HTTP/1.1\r\nHost: x\r\n\r\n")
 	if got := <-targets; got != "/long mine" {
-		t.Errorf("path and header in the completion callback = %q, want \"/long mine\"; they were freed too early", got)
+		t.Errorf("the path and header were freed before the response finished: got %q, want \"/long mine\"", got)
 	}
 }
 

@@ -73,19 +73,19 @@ func FuzzServer(f *testing.F) {
 			hasBody := resp.Request.Method != http.MethodHead
 			if accepted := i < len(got); accepted {
 				if resp.Status != http.StatusOK {
-					t.Errorf("input %q: server accepted request %d but sent status %d, want 200", in, i, resp.Status)
+					t.Errorf("input %q: request #%d was accepted, but its response has status %d, want 200", in, i, resp.Status)
 				}
 				if hasBody && string(resp.Body) != "fine" {
-					t.Errorf("input %q: server accepted request %d but sent body %q, want \"fine\"", in, i, resp.Body)
+					t.Errorf("input %q: request #%d was accepted, but its response has body %q, want \"fine\"", in, i, resp.Body)
 				}
 				continue
 			}
 
 			if resp.Status < 400 {
-				t.Errorf("input %q: server rejected request %d but sent status %d, want at least 400", in, i, resp.Status)
+				t.Errorf("input %q: request #%d was rejected, but its response has status %d, want at least 400", in, i, resp.Status)
 			}
 			if hasBody && !bytes.Contains(resp.Body, []byte(`"error"`)) {
-				t.Errorf("input %q: server rejected request %d but sent body %q, want a JSON error", in, i, resp.Body)
+				t.Errorf("input %q: request #%d was rejected, but its response has body %q, want a JSON error", in, i, resp.Body)
 			}
 		}
 	})

@@ -111,7 +111,7 @@ func TestShutdownWaitsForInFlightRequests(t *testing.T) {
 }
 
 // Close disconnects clients immediately but waits for their handlers.
-func TestClosingServerDisconnectsClients(t *testing.T) {
+func TestServerDisconnectsClientsWhenClosed(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, httpserver.DefaultLimits())
 	c := s.dial(t)

@@ -168,7 +168,7 @@ func TestValidRequestsAreServed(t *testing.T) {
 				got := rawRoundTrip(t, addr, tc.raw)
 				wantContains(t, "response", got, "HTTP/1.1 200")
 				if !strings.HasSuffix(got, "\r\n\r\n"+tc.body) {
-					t.Errorf("response = %q, want body %q", got, tc.body)
+					t.Errorf("response = %q, want it to end with the body %q", got, tc.body)
 				}
 			})
 		}

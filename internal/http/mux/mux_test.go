@@ -219,7 +219,7 @@ func TestInvalidFrameClosesConnection(t *testing.T) {
 
 // Small requests can produce large responses. The server must limit how many it buffers for a slow
 // reader.
-func TestServerLimitsResponseBufferingForSlowReader(t *testing.T) {
+func TestSlowClientCannotMakeServerBufferAllResponses(t *testing.T) {
 	t.Parallel()
 	const requests = 64
 	large := make([]byte, protocol.MaxMessage)

@@ -25,7 +25,7 @@ func (c *busyConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestSendReturnsEvenIfOtherCallersKeepQueueingFrames(t *testing.T) {
+func TestSendReturnsPromptlyOnBusyConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		conn := &busyConn{remaining: 100}

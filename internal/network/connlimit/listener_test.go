@@ -111,7 +111,7 @@ func TestAcceptRetriesTemporaryErrors(t *testing.T) {
 	}
 }
 
-func TestFileLimitWarningSuggestsSettingOnlyIfOneExists(t *testing.T) {
+func TestWarningSuggestsMaxConnectionsOnlyIfConfigurable(t *testing.T) {
 	t.Parallel()
 	for _, setting := range []string{"", "max-connections"} {
 		l, logs := newTestListener(Unbounded, syscall.EMFILE)
@@ -122,7 +122,7 @@ func TestFileLimitWarningSuggestsSettingOnlyIfOneExists(t *testing.T) {
 
 		hint := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
 		if got, want := strings.Contains(hint, "max-connections"), setting != ""; got != want {
-			t.Errorf("with Setting = %q, the warning advises %q; mentions max-connections = %t, want %t", setting, hint, got, want)
+			t.Errorf("setting %q: advice %q mentions max-connections = %t, want %t", setting, hint, got, want)
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	}
 }
 
-func TestClosingListenerInterruptsBackoffInAccept(t *testing.T) {
+func TestAcceptStopsRetryingWhenListenerIsClosed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, _ := newTestListener(Unbounded, syscall.EMFILE)
@@ -174,7 +174,7 @@ func TestIdleConnectionIsEvictedWhenFileDescriptorsRunOut(t *testing.T) {
 			t.Error("the older idle connection was not evicted when file descriptors ran out")
 		}
 		if second.evicted {
-			t.Error("the newer connection was evicted when file descriptors ran out, want only the older one evicted")
+			t.Error("running out of file descriptors evicted the newer connection, want it kept")
 		}
 		_ = l.Close()
 	})
@@ -209,7 +209,7 @@ func TestLongestIdleConnectionIsEvictedFirst(t *testing.T) {
 			}
 			for j, c := range conns {
 				if want := j >= i && j%2 == 1; c.evicted != want {
-					t.Errorf("after evicting connection %d: connection %d evicted = %t, want %t", i, j, c.evicted, want)
+					t.Errorf("after making room by evicting connection #%d, the evicted flag of #%d is %t, want %t", i, j, c.evicted, want)
 				}
 			}
 		}
@@ -242,7 +242,7 @@ func TestNewConnectionHasGracePeriodBeforeEviction(t *testing.T) {
 		for range 10 {
 			start := time.Now()
 			if _, ok := admit(l); !ok {
-				t.Error("new connection was refused at the limit, want it to wait and then evict the previous one")
+				t.Error("new connection was refused at the limit, want it admitted after the grace period")
 			}
 			if took := time.Since(start); took != minIdle {
 				t.Errorf("admitting a connection at the limit took %v, want the grace period of %v", took, minIdle)
@@ -280,10 +280,10 @@ func TestConnectionFloodFromOneIPCannotStarveOthers(t *testing.T) {
 
 		time.Sleep(time.Second)
 		if _, ok := admitFrom(l, "10.0.0.1"); !ok {
-			t.Error("the flooding address could not replace its own idle connection")
+			t.Error("a client at its connection limit could not replace its own idle connection")
 		}
 		if quiet.evicted {
-			t.Error("the flooding address evicted another address's connection instead of its own")
+			t.Error("a client at its connection limit evicted another client's connection, not its own")
 		}
 
 		for _, c := range hostile {

@@ -58,7 +58,7 @@ func TestParseExpandsAndValidatesHosts(t *testing.T) {
 	}
 }
 
-func TestExpandingHostRangeKeepsSchemeAndPort(t *testing.T) {
+func TestExpandedHostsKeepTheirSchemeAndPort(t *testing.T) {
 	t.Parallel()
 	got, err := hostlist.Expand("https://N{1..2}:8443,[::1]:808{1..2}")
 	if err != nil {
@@ -71,7 +71,7 @@ func TestExpandingHostRangeKeepsSchemeAndPort(t *testing.T) {
 	}
 }
 
-func TestHostListCanBeExtendedOnlyIfItIsOneRangeOfNames(t *testing.T) {
+func TestOnlyASingleRangeOfHostnamesCanBeExtended(t *testing.T) {
 	t.Parallel()
 	got := hostlist.Extend("D-{1..2}.nodes")
 	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {

@@ -159,7 +159,7 @@ func TestLinkStaysSeveredUntilAllFaultsHeal(t *testing.T) {
 	}
 }
 
-func TestPartitionCanBlockOutgoingConnectionsOnly(t *testing.T) {
+func TestPartitionCanBeOneWay(t *testing.T) {
 	t.Parallel()
 	n := relay.New(neverDying)
 	c := dialEchoServer(t, n)
@@ -173,7 +173,7 @@ func TestPartitionCanBlockOutgoingConnectionsOnly(t *testing.T) {
 	} {
 		heal := n.Sever(tc.link)
 		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != tc.blocked {
-			t.Errorf("with link %v cut, a round trip returned %v (should fail: %t)", tc.link, err, tc.blocked)
+			t.Errorf("round trip after cutting link %v: error = %v, want an error: %t", tc.link, err, tc.blocked)
 		}
 
 		heal()
@@ -279,7 +279,7 @@ func TestRelayCanBeRedirectedToAnotherServer(t *testing.T) {
 
 // On a busy machine, a killed process can keep accepting connections for a while after its existing
 // ones close. The relay must hide this by refusing new connections before it closes the old ones.
-func TestRelayRefusesConnectionsWhileKilledNodeIsExiting(t *testing.T) {
+func TestConnectionsToKilledNodeAreRefused(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -316,6 +316,6 @@ func TestRelayRefusesConnectionsWhileKilledNodeIsExiting(t *testing.T) {
 		t.Fatal("client received data from a killed node, want a closed connection")
 	}
 	if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("after the relay checked the killed node %d times, dialling it returned %v, want ECONNREFUSED", checks.Load(), err)
+		t.Errorf("dialling a killed node (after %d liveness checks) returned %v, want ECONNREFUSED", checks.Load(), err)
 	}
 }

@@ -70,13 +70,13 @@ func TestRemovedDeadlineDoesNotFire(t *testing.T) {
 			_, _ = theirs.Write([]byte("x"))
 		}()
 		if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
-			t.Errorf("Read past a deadline that no longer applies = %d, %v; want 1, nil", n, err)
+			t.Errorf("after the old deadline passed, Read returned (%d, %v), want (1, nil)", n, err)
 		}
 	})
 }
 
 // Shortening the deadline must still work after a spurious timeout has rearmed it.
-func TestDeadlineCanBeShortenedAfterBeingExtendedOrRemoved(t *testing.T) {
+func TestDeadlineCanBeBroughtForward(t *testing.T) {
 	t.Parallel()
 	for name, later := range map[string]time.Duration{"extended": 10 * time.Second, "removed": 0} {
 		t.Run(name, func(t *testing.T) {
@@ -100,7 +100,7 @@ func TestDeadlineCanBeShortenedAfterBeingExtendedOrRemoved(t *testing.T) {
 					_, _ = theirs.Write([]byte("x"))
 				}()
 				if n, err := conn.Read(make([]byte, 1)); n != 1 || err != nil {
-					t.Fatalf("Read past a deadline that no longer applies = %d, %v; want 1, nil", n, err)
+					t.Fatalf("after the old deadline passed, Read returned (%d, %v), want (1, nil)", n, err)
 				}
 
 				if err := conn.SetReadDeadline(start.Add(3 * time.Second)); err != nil {

@@ -26,7 +26,7 @@ func TestRaceDetectorSeesThatSendHappensBeforeReceive(t *testing.T) {
 				t.Fatal(err)
 			}
 			if shared != 1 {
-				t.Errorf("receiver saw %d in a variable that the sender had set to 1 before sending", shared)
+				t.Errorf("shared variable = %d after receiving, want the sender's value, 1", shared)
 			}
 		})
 	}

@@ -30,7 +30,7 @@ func connPair(t *testing.T) (*Conn, net.Conn) {
 
 	conn := New(ours)
 	if conn.socket == nil {
-		t.Fatal("New returned a Conn without a socket for a TCP connection")
+		t.Fatal("Conn.socket is nil after wrapping a TCP connection")
 	}
 	for _, c := range []net.Conn{conn, theirs} {
 		t.Cleanup(func() { _ = c.Close() })

@@ -50,14 +50,14 @@ func TestLoggingDoesNotBlockWhenLogReaderStalls(t *testing.T) {
 			t.Errorf("log queue wrote %d lines and dropped %d, want %d in total", written, dropped, lines)
 		}
 		if last != "9999" {
-			t.Errorf("last log line after the reader resumed = %q, want 9999", last)
+			t.Errorf("text of the last log line = %q, want \"9999\" (the newest message)", last)
 		}
 	})
 }
 
 // A write error is reported to the same log that just failed, which must not cause an infinite
 // loop.
-func TestFailureToWriteLogIsReportedWithoutInfiniteLoop(t *testing.T) {
+func TestUnwritableLogDoesNotCauseInfiniteLoop(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
@@ -99,7 +99,7 @@ func TestRepeatedLogMessagesAreSummarised(t *testing.T) {
 		wantCount := func(message string, omitted int) {
 			t.Helper()
 			if lines.FilterField(zap.String("message", message)).FilterField(zap.Int("omitted", omitted)).Len() != 1 {
-				t.Errorf("log does not have exactly one summary saying that %q was omitted %d times", message, omitted)
+				t.Errorf("missing or duplicate log summary for message %q (omitted %d times)", message, omitted)
 			}
 		}
 		<-time.After(time.Minute + time.Second)

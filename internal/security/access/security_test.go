@@ -45,7 +45,7 @@ func TestPersistentReloadErrorIsLoggedOncePerDay(t *testing.T) {
 			time.Sleep(c.wait)
 			synctest.Wait()
 			if got := logs.TakeAll(); len(got) != c.want {
-				t.Errorf("after reloads returned error %q for %v, the log gained %v, want %d lines", c.problem, c.wait, got, c.want)
+				t.Errorf("reload error %q lasted %v: new log lines = %v, want %d of them", c.problem, c.wait, got, c.want)
 			}
 		}
 	})

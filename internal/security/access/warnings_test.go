@@ -100,7 +100,7 @@ func TestInvalidTokensFileIsReportedUntilFixed(t *testing.T) {
 			t.Errorf("after reload %d: tokens file reported as invalid = %t, want %t; problems: %q", i+1, got, broken, s.Problems())
 		}
 		if _, err := Check(settings); (err != nil) != broken {
-			t.Errorf("after reload %d: checking the settings returned %v (should fail: %t)", i+1, err, broken)
+			t.Errorf("validating the settings after reload #%d: error = %v, want an error: %t", i+1, err, broken)
 		}
 	}
 }

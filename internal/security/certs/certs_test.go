@@ -251,7 +251,7 @@ func TestCARotationKeepsHostsConnected(t *testing.T) {
 			{n1.HostClient("10.0.0.2"), n2.Server()},
 		} {
 			if _, _, err := connect(t, pair[0], pair[1]); err != nil {
-				t.Errorf("hosts at consecutive steps of a CA rotation could not connect: %v", err)
+				t.Errorf("two nodes could not connect during a CA rotation: %v", err)
 			}
 		}
 
@@ -361,7 +361,7 @@ func TestCertificatesLoadEvenIfCAHasExpired(t *testing.T) {
 
 // In a volume managed by Kubernetes, a key with loose permissions is accepted with a warning that
 // explains how to tighten them.
-func TestWorldReadableKeyIsAcceptedWithWarningInKubernetes(t *testing.T) {
+func TestWorldReadableKeyIsOnlyAWarningInKubernetes(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "n1", "lb:lb")
 	for name, kind := range map[string]certs.Kind{"n1": certs.Node, "lb": certs.Balancer} {

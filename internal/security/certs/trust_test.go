@@ -82,7 +82,7 @@ func dialEcho(t *testing.T, client, server *tls.Config) (works func() bool) {
 }
 
 // Removing a CA from ca.crt closes the connections that depended on it and leaves the others open.
-func TestRemovingCAClosesConnectionsThatReliedOnIt(t *testing.T) {
+func TestConnectionsCloseWhenTheirCAIsRemoved(t *testing.T) {
 	t.Parallel()
 	good, stolen := issue(t, "n1", "n2"), issue(t, "n3")
 	goodCA := readFile(t, good+"/ca.crt")
@@ -129,7 +129,7 @@ func TestRemovingCAClosesConnectionsThatReliedOnIt(t *testing.T) {
 
 	for _, c := range cases {
 		if works := c.works(); works != c.wantOpen {
-			t.Errorf("%s: connection open after removing the CA = %t, want %t", c.what, works, c.wantOpen)
+			t.Errorf("%s: after the CA was removed, connection is open = %t, want %t", c.what, works, c.wantOpen)
 		}
 	}
 	if _, _, err := connect(t, resuming, port); err == nil {
@@ -163,7 +163,7 @@ func TestFailedReloadKeepsOldCertificates(t *testing.T) {
 
 // An expired public.crt neither replaces a valid one nor prevents the other files from being
 // reloaded.
-func TestReloadSkipsExpiredPublicCertificate(t *testing.T) {
+func TestReloadSkipsExpiredCertificateForPublicPort(t *testing.T) {
 	t.Parallel()
 	dir := issue(t, "lb:lb", "web=www.example.org")
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
@@ -274,7 +274,7 @@ func TestNodesCanShareCertificate(t *testing.T) {
 		}
 
 		if _, _, err := connect(t, n1.Client(certs.Balancer, "n1"), n1.Server()); err == nil {
-			t.Errorf("%s: node certificate was accepted as a balancer's", host)
+			t.Errorf("%s: a node was able to authenticate as a balancer", host)
 		}
 	}
 }
