@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestSampleIncludesLatenciesFromAllWorkers(t *testing.T) {
+func TestLatencyPercentilesCoverAllWorkers(t *testing.T) {
 	t.Parallel()
 	s := benchmark.NewSample([]time.Duration{3 * time.Millisecond}, nil, []time.Duration{time.Millisecond, 8 * time.Millisecond})
 
@@ -57,7 +57,7 @@ func TestResultsAreComparedWithBaselineFromSameRound(t *testing.T) {
 
 // If other processes take half of the CPU, throughput is halved but the CPU time per request stays
 // the same.
-func TestBusyMachineDoesNotAffectThroughputPerCPUSecond(t *testing.T) {
+func TestThroughputIsAlsoComparedPerCPUSecond(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	rec.Record(1, strong, benchmark.Sample{PerSecond: 50, LoadCores: 0.5, ServerCores: 0.5})
@@ -80,20 +80,20 @@ func TestComparisonSkipsIncompleteRounds(t *testing.T) {
 
 	target := benchmark.Target{Subject: strong, Baseline: weak, Metric: benchmark.PerSecond}
 	if got := rec.Evaluate([]benchmark.Target{target}); len(got) != 0 {
-		t.Errorf("with no round that measured both systems, Evaluate = %+v, want no results", got)
+		t.Errorf("Evaluate = %+v, want no results because no round measured both systems", got)
 	}
 
 	rec.Record(2, strong, benchmark.Sample{PerSecond: 5})
 	v := onlyVerdict(t, rec.Evaluate([]benchmark.Target{target}))
 	if v.Median != 0.25 {
-		t.Errorf("median ratio = %v, want 0.25", v.Median)
+		t.Errorf("median ratio to the baseline = %v, want 0.25", v.Median)
 	}
 	if v.Rounds != 1 {
 		t.Errorf("the comparison used %d rounds, want only the one that measured both systems", v.Rounds)
 	}
 }
 
-func TestResultExactlyAtLimitMeetsTarget(t *testing.T) {
+func TestPerformanceLimitsAreInclusive(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	rec.Record(1, strong, benchmark.Sample{Max: 15})
@@ -110,7 +110,7 @@ func TestResultExactlyAtLimitMeetsTarget(t *testing.T) {
 			{Subject: strong, Metric: benchmark.Max, AtLeast: tt.atLeast, AtMost: tt.atMost},
 		}))
 		if v.Met != tt.met {
-			t.Errorf("latency of 15 ms with limits AtLeast=%v, AtMost=%v: target met = %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
+			t.Errorf("15 ms is within the limits (AtLeast=%v, AtMost=%v): got %t, want %t", tt.atLeast, tt.atMost, v.Met, tt.met)
 		}
 		if v.Ratio {
 			t.Error("a target with no baseline was evaluated as a ratio, want an absolute value")
@@ -129,7 +129,7 @@ func onlyVerdict(t *testing.T, verdicts []benchmark.Verdict) benchmark.Verdict {
 	return verdicts[0]
 }
 
-func TestRecorderReportsMedianOfAllRounds(t *testing.T) {
+func TestBenchmarkReportsMedianThroughputAndLatency(t *testing.T) {
 	t.Parallel()
 	var rec benchmark.Recorder
 	for round, s := range []benchmark.Sample{{PerSecond: 1, P99: 9}, {PerSecond: 5, P99: 7}, {PerSecond: 3, P99: 8}} {
@@ -142,12 +142,12 @@ func TestRecorderReportsMedianOfAllRounds(t *testing.T) {
 		{Key: weak, Sample: benchmark.Sample{PerSecond: 4}},
 	}
 	if diff := cmp.Diff(want, rec.Rows()); diff != "" {
-		t.Errorf("Rows mismatch (-want +got):\n%s", diff)
+		t.Errorf("median results mismatch (-want +got):\n%s", diff)
 	}
 }
 
 // A field that is missing from Sample.floats would silently be reported as not measured.
-func TestMedianIsComputedForEverySampleField(t *testing.T) {
+func TestBenchmarkReportsMedianOfEveryMetric(t *testing.T) {
 	t.Parallel()
 	var s benchmark.Sample
 	fields := reflect.ValueOf(&s).Elem()
@@ -170,7 +170,7 @@ func TestMedianIsComputedForEverySampleField(t *testing.T) {
 	}
 }
 
-func TestMeasureExcludesWarmUp(t *testing.T) {
+func TestMeasurementExcludesWarmUp(t *testing.T) {
 	t.Parallel()
 	var answered, early atomic.Int64
 	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Duration: time.Second}
@@ -204,7 +204,7 @@ func TestMeasureExcludesWarmUp(t *testing.T) {
 	}
 }
 
-func TestMeasureStopsOnRequestError(t *testing.T) {
+func TestMeasurementStopsIfRequestFails(t *testing.T) {
 	t.Parallel()
 	errBoom := errors.New("boom")
 	w := benchmark.Window{Duration: time.Hour}

@@ -20,6 +20,6 @@ func TestOurClientIsComparedWithFastestEtcdSetup(t *testing.T) {
 		t.Errorf("our throughput relative to the fastest etcd setup = %v, want 2", verdict.Median)
 	}
 	if verdict.Met {
-		t.Error("the performance goal was met at only twice etcd's throughput, want it missed")
+		t.Error("twice etcd's throughput met the performance goal, want the goal to require more")
 	}
 }

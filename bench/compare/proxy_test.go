@@ -31,7 +31,7 @@ func TestProxyBenchmarkChecksEachPerformanceGoalOnce(t *testing.T) {
 	}
 }
 
-func TestProxiesTakeTurnsBeingMeasuredFirst(t *testing.T) {
+func TestProxiesAreMeasuredInRotatingOrder(t *testing.T) {
 	t.Parallel()
 	all := []runningProxy{{addr: "a"}, {addr: "b"}, {addr: "c"}}
 
@@ -90,13 +90,13 @@ func TestProxyConfigsIncludeBackendsAndLeader(t *testing.T) {
 
 			for _, want := range []string{"127.0.0.1:1", "127.0.0.1:11", "127.0.0.1:12"} {
 				if !strings.Contains(text, want) {
-					t.Errorf("%s, leader %q: config does not contain %s:\n%s", p.name, leader, want, text)
+					t.Errorf("the %s config for leader %q lacks the address %s:\n%s", p.name, leader, want, text)
 				}
 			}
 
 			mark := map[string]string{haproxy: "use_backend leader", nginx: "upstream leader", caddy: "@write"}[p.name]
 			if routed := strings.Contains(text, mark); routed != (leader != "") {
-				t.Errorf("%s config with leader %q: routing rule %q present = %t, want %t", p.name, leader, mark, routed, !routed)
+				t.Errorf("the %s config for leader %q contains the rule %q: got %t, want %t", p.name, leader, mark, routed, !routed)
 			}
 		}
 	}

@@ -51,7 +51,7 @@ func TestFaultsRunOnlyAgainstSystemsThatSupportThem(t *testing.T) {
 	}
 }
 
-func TestFlagsSetHowOftenLeaderIsKilled(t *testing.T) {
+func TestNumberOfLeaderKillsIsConfigurable(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string][]int{
 		"--fault kill-leader --front dengine,caddy":                           {50, 5},

@@ -11,7 +11,7 @@ import (
 )
 
 // A run only replaces the rows that it measured. Other rows are kept, along with their revisions.
-func TestNewRunReplacesOnlyResultsItMeasured(t *testing.T) {
+func TestRerunningOneBenchmarkKeepsOtherResults(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for _, run := range []struct{ frontend, revision string }{
@@ -37,7 +37,7 @@ func TestNewRunReplacesOnlyResultsItMeasured(t *testing.T) {
 		}
 		for revision, want := range map[string]bool{"rev-kept": true, "rev-replaced": false, "rev-newest": true} {
 			if got := strings.Contains(string(text), revision); got != want {
-				t.Errorf("%s after three runs: revision %q present = %t, want %t", name, revision, got, want)
+				t.Errorf("%s contains results for revision %q: got %t, want %t", name, revision, got, want)
 			}
 		}
 	}
@@ -67,7 +67,7 @@ func TestFailoverIsAllowedMoreTimeWithTLS(t *testing.T) {
 		row := failover.Row{StallP50: 41}
 		row.CheckLimits(stallLimit(s), nil)
 		if exceeded := len(row.Exceeded) > 0; exceeded == s.Frontend.TLS {
-			t.Errorf("%s with a median stall of 41 ms: limit exceeded = %t, want %t", s.Frontend.Name, exceeded, !exceeded)
+			t.Errorf("a median stall of 41 ms exceeds the limit for %s: got %t, want %t", s.Frontend.Name, exceeded, !exceeded)
 		}
 	}
 }

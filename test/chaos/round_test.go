@@ -137,7 +137,7 @@ func TestFailedChaosRoundSavesHistoryAndLogs(t *testing.T) {
 		t.Errorf("saved history has %d operations, want %d", len(h), row.Operations)
 	}
 	if f := checker.Registers(h.ForWorkload("registers"), 0); f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
-		t.Errorf("rechecking the saved history found %+v, want the violation that the round reported (%q)", f, row.Verdict)
+		t.Errorf("the saved history has the violation %+v, want the original one (%q)", f, row.Verdict)
 	}
 
 	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestRunReportsErrorsAndExitCodes(t *testing.T) {
+func TestCommandReportsErrorsAndSetsExitCode(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]struct {
 		code   int
@@ -56,7 +56,7 @@ func TestRunReportsErrorsAndExitCodes(t *testing.T) {
 	}
 }
 
-func TestChooseFiltersByName(t *testing.T) {
+func TestItemsCanBeChosenByName(t *testing.T) {
 	t.Parallel()
 	all := []string{"a", "b", "c"}
 	identity := func(s string) string { return s }

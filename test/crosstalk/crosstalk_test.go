@@ -143,7 +143,7 @@ func (tr *traffic) runConnection() {
 	for _, rest := range strings.Split(received.String(), tagPrefix)[1:] {
 		got, _, _ := strings.Cut(tagPrefix+rest[:min(len(rest), len(prefix)-1)], "\r")
 		if !strings.HasPrefix(prefix, got) {
-			tr.t.Errorf("connection %s received data meant for another connection (%s) after sending requests %q", prefix, got, names)
+			tr.t.Errorf("connection %s received data meant for connection %s; requests sent: %q", prefix, got, names)
 			return
 		}
 	}

@@ -149,7 +149,7 @@ func TestPausedLeaderIsReplacedAfterTimeout(t *testing.T) {
 	for range 50 {
 		resp := c.Do(http.MethodGet, "http://"+old.Health+"/primary", "")
 		if resp.Status == http.StatusOK && resp.Header.Get("Dengine-Term") == fmt.Sprint(term) {
-			t.Fatalf("resumed node %s claims to be primary in old term %d, but %s is the leader", old.Name, term, next.Name)
+			t.Fatalf("after its pause, %s claims to be primary in the old term %d, but %s is the leader", old.Name, term, next.Name)
 		}
 	}
 

@@ -73,7 +73,7 @@ func TestHungDiskDoesNotBlockCluster(t *testing.T) {
 	resp := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v")
 	wantOutcome(t, "write to the hung node", resp, http.StatusServiceUnavailable, "not-applied")
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
-		t.Errorf("metric dengine_node_disk_stuck while the disk hangs = %v, %v; want 1", stuck, err)
+		t.Errorf("with a hung disk, the metric dengine_node_disk_stuck = %v, %v; want 1", stuck, err)
 	}
 	w.waitForWrites(100)
 
@@ -139,7 +139,7 @@ func TestNodeExitsOnDiskError(t *testing.T) {
 	}
 	c.WaitReady()
 	if resp := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(resp.Body) != `{"value":"v"}` {
-		t.Errorf("GET after restart = %+v, want value \"v\"", resp)
+		t.Errorf("GET after the restart returned %+v, want a response with the value \"v\"", resp)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestReleaseBuildOmitsFaultInjection(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := bytes.Contains(program, []byte(symbol)); got != p.want {
-			t.Errorf("dengine-node binary in %s: fault injection symbol %s present = %v, want %v", p.dir, symbol, got, p.want)
+			t.Errorf("%s/dengine-node contains fault injection code (%s): got %v, want %v", p.dir, symbol, got, p.want)
 		}
 	}
 }

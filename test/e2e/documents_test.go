@@ -82,12 +82,12 @@ func TestTutorialCommandsWork(t *testing.T) {
 	doc.run()
 }
 
-func TestCommandsInBalancerGuideWork(t *testing.T) {
+func TestBalancerGuideHasWorkingCommands(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/balancers.md").run()
 }
 
-func TestCommandsInLocalClusterGuideWork(t *testing.T) {
+func TestLocalClusterGuideHasWorkingCommands(t *testing.T) {
 	t.Parallel()
 	openDocument(t, "docs/guides/local-cluster.md").run()
 }
@@ -175,7 +175,7 @@ func checkAPI(t *testing.T, doc *document) {
 		name := doc.text[heading[2]:heading[3]]
 		routes := routeRE.FindAllStringSubmatch(doc.text[heading[1]:end], -1)
 		if (len(routes) > 0) != (sectionAddrs[name] != "") {
-			t.Errorf("section %q has %d documented paths and the address %q in sectionAddrs; each requires the other",
+			t.Errorf("section %q documents %d paths and its sectionAddrs entry is %q; want both paths and an entry, or neither",
 				name, len(routes), sectionAddrs[name])
 		}
 

@@ -12,7 +12,7 @@ import (
 
 // The Go files in docs/guides/go-service.md must compile as a separate module and pass their own
 // test.
-func TestCodeInGoServiceGuideWorks(t *testing.T) {
+func TestDocumentedGoServiceWorks(t *testing.T) {
 	t.Parallel()
 	root, err := filepath.Abs("../..")
 	if err != nil {

@@ -51,18 +51,18 @@ func TestConnectionFloodDoesNotBlockOtherClients(t *testing.T) {
 
 		for range 20 {
 			if resp, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || resp.Status != http.StatusOK {
-				t.Fatalf("flooding %s: GET on existing connection = %+v, %v; want status 200", what, resp, err)
+				t.Fatalf("while %s was flooded, a GET on an existing connection returned %+v, %v; want a 200 response", what, resp, err)
 			}
 
 			resp, err := noKeepAlive.Get("http://" + port.active + "/kv/k")
 			if err != nil {
-				t.Fatalf("flooding %s: GET on new connection: %v", what, err)
+				t.Fatalf("while %s was flooded, a GET on a new connection failed: %v", what, err)
 			}
 			if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-				t.Fatalf("flooding %s: read body on new connection: %v", what, err)
+				t.Fatalf("while %s was flooded, reading a response on a new connection failed: %v", what, err)
 			}
 			if resp.StatusCode != http.StatusOK {
-				t.Fatalf("flooding %s: GET on new connection: status = %d, want 200", what, resp.StatusCode)
+				t.Fatalf("while %s was flooded, a GET on a new connection returned status %d, want 200", what, resp.StatusCode)
 			}
 			resp.Body.Close()
 		}

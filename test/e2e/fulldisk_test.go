@@ -96,7 +96,7 @@ func TestClusterSurvivesOneFullDisk(t *testing.T) {
 	wantDiskFullExit(t, full)
 	for range 5 {
 		if resp := f.write(); resp.Status != http.StatusOK {
-			t.Errorf("write while one node's disk is full: got %+v, want status 200", resp)
+			t.Errorf("with one node's disk full, a write returned %+v, want a 200 response", resp)
 		}
 	}
 

@@ -68,7 +68,7 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 	}
 }
 
-func TestCheckFlagPrintsEachSettingAndItsSource(t *testing.T) {
+func TestConfigCheckPrintsEachSettingAndItsSource(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-node"), "--config", "testdata/n1.toml", "--check")
 	cmd.Dir, cmd.Env = filepath.Dir(testdata), harness.CleanEnv(t.TempDir())

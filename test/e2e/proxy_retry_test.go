@@ -79,10 +79,10 @@ func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	resp = c.Do(http.MethodPut, url, "x")
 	seen = nodes.reset()
 	if outcome := resp.Header.Get("Dengine-Outcome"); outcome != "unknown" {
-		t.Errorf("write after the proxy ran out of idempotency keys: outcome = %q, want unknown", outcome)
+		t.Errorf("after the proxy ran out of idempotency keys, a write had the outcome %q, want \"unknown\"", outcome)
 	}
 	if diff := cmp.Diff([]string{"PUT /kv/x"}, seen); diff != "" {
-		t.Errorf("requests that reached the nodes after the proxy ran out of idempotency keys (-want +got):\n%s", diff)
+		t.Errorf("after running out of idempotency keys, the proxy sent the wrong requests (-want +got):\n%s", diff)
 	}
 }
 

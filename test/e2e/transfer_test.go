@@ -24,7 +24,7 @@ func TestLeaderCanStopCleanlyAfterLosingQuorum(t *testing.T) {
 	go func() {
 		resp, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
-			t.Errorf("a write pending at the leader's shutdown failed with %v, want an HTTP response", err)
+			t.Errorf("when the leader shut down, a pending write failed with %v, want an HTTP response", err)
 		}
 		response <- resp
 	}()
@@ -59,7 +59,7 @@ func TestLeaderCommitsPendingWritesBeforeShuttingDown(t *testing.T) {
 			rejected += n
 		}
 		if strings.HasPrefix(reason, "write: 5") && !notAppliedRE.MatchString(reason) {
-			t.Errorf("a write failed with %q during the leader's shutdown, want the outcome not-applied", reason)
+			t.Errorf("a write failed with %q during the leader's shutdown, want it reported as not applied", reason)
 		}
 	}
 	if rejected == 0 {

@@ -345,7 +345,7 @@ func BenchmarkOneChange(b *testing.B) {
 		resp := c.Do("GET", list+query, "")
 		page.Cursor = ""
 		if err := json.Unmarshal([]byte(resp.Body), &page); err != nil || resp.Status != http.StatusOK {
-			b.Fatalf("list with query %q failed: body %.200s, decoding error %v", query, resp.Body, err)
+			b.Fatalf("listing keys with the query %q failed: body %.200s, decoding error %v", query, resp.Body, err)
 		}
 		var headers strings.Builder
 		_ = resp.Header.Write(&headers) // writing to a strings.Builder cannot fail

@@ -13,19 +13,19 @@ func TestStallsThatExceedLimitAreReported(t *testing.T) {
 	r := Row{StallP50: 50, StallMax: 120}
 	r.CheckLimits(Limit{P50: 40 * time.Millisecond, Max: 200 * time.Millisecond}, nil)
 	if len(r.Exceeded) != 1 || !strings.Contains(r.Exceeded[0], "p50") {
-		t.Errorf("with a median stall above its limit, exceeded limits = %q, want only p50", r.Exceeded)
+		t.Errorf("a high median stall exceeded the limits %q, want only the p50 limit", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
 	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 60})
 	if len(r.Exceeded) != 1 {
-		t.Errorf("with a stall 60 ms above the baseline (50 ms allowed), exceeded limits = %q, want exactly one", r.Exceeded)
+		t.Errorf("a stall 60 ms above the baseline exceeded the limits %q, want only the 50 ms limit", r.Exceeded)
 	}
 
 	r = Row{StallMax: 120}
 	r.CheckLimits(Limit{AboveControl: 50 * time.Millisecond}, &Row{StallMax: 80})
 	if len(r.Exceeded) != 0 {
-		t.Errorf("with a stall 40 ms above the baseline (50 ms allowed), exceeded limits = %q, want none", r.Exceeded)
+		t.Errorf("a stall 40 ms above the baseline exceeded the limits %q, want none (50 ms is allowed)", r.Exceeded)
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-func TestReadRequestConsumesExactlyOneRequest(t *testing.T) {
+func TestParserConsumesExactlyOneRequest(t *testing.T) {
 	t.Parallel()
 	const next = "GET /next HTTP/1.1\r\nHost: x\r\n\r\n"
 	for in, want := range map[string]struct {
@@ -86,7 +86,7 @@ func TestRequestSmugglingIsDetected(t *testing.T) {
 	} {
 		r := new(fakeT)
 		if fuzzing.CheckRequests(r, in, c.got); r.failed != c.wantFail {
-			t.Errorf("server parsed the input as %+v: smuggling reported = %v, want %v", c.got, r.failed, c.wantFail)
+			t.Errorf("parsing the input as %+v counts as request smuggling: got %v, want %v", c.got, r.failed, c.wantFail)
 		}
 	}
 }

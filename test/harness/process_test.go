@@ -74,7 +74,7 @@ func TestCleanupsRunEvenIfProgramFails(t *testing.T) {
 			t.Errorf("Run returned the failure message %q, want %q", failure, want)
 		}
 		if p.Failed() {
-			t.Error("a failed subtask marked its parent Program as failed, want the parent unaffected")
+			t.Error("the whole program failed, want only its subtask to fail")
 		}
 		p.Errorf("deliberate failure")
 	})
@@ -124,7 +124,7 @@ func TestInterruptStopsChildProcesses(t *testing.T) {
 
 // Programs may print their version to either stdout or stderr, and some exit with an error
 // afterwards.
-func TestVersionReturnsFirstLineOfOutput(t *testing.T) {
+func TestProgramVersionIsReadFromFirstOutputLine(t *testing.T) {
 	t.Parallel()
 	for script, want := range map[string]string{
 		"echo one; echo two":   "one",

@@ -100,7 +100,7 @@ func TestLocalClusterSurvivesPowerCut(t *testing.T) {
 	up.Start("--data-dir", dir, "--nodes", "1")
 	up.WaitReady()
 	if resp, err := harness.Do(http.DefaultClient, http.MethodPut, url, "1"); resp.Status != http.StatusOK {
-		t.Fatalf("PUT before the power cut = %+v, %v; want status 200", resp, err)
+		t.Fatalf("PUT before the power cut returned %+v, %v; want a 200 response", resp, err)
 	}
 
 	disk.Freeze()
@@ -123,7 +123,7 @@ func TestLocalClusterSurvivesPowerCut(t *testing.T) {
 
 	resp, err := harness.Do(http.DefaultClient, http.MethodGet, url, "")
 	if resp.Status != http.StatusOK {
-		t.Errorf("GET after the power cut = %+v, %v; want status 200", resp, err)
+		t.Errorf("GET after the power cut returned %+v, %v; want a 200 response", resp, err)
 	}
 	if out := up.Stdout.String(); strings.Contains(out, " n2 ") {
 		t.Errorf("the restarted cluster includes n2, want only one node; output:\n%s", out)

@@ -230,7 +230,7 @@ func installSnapshot(c *cluster) {
 	// allow for slow machines.
 	for log := c.fetchLogRange(leader); log.First <= needed; {
 		if log.Last > needed+10_000 {
-			c.t.Fatalf("%s has not compacted its log, which still holds entries %d to %d", leader.Name, log.First, log.Last)
+			c.t.Fatalf("%s has not compacted its Raft log, which still holds entries %d to %d", leader.Name, log.First, log.Last)
 		}
 		before := log.Last
 		c.waitFor("another entry", func() bool {

@@ -30,7 +30,7 @@ func TestMeterMeasuresCPUTime(t *testing.T) {
 		t.Errorf("load generator CPU = %v cores, want more than 0", usage.Load)
 	}
 	if usage.Servers < usage.Load/2 || usage.Servers > usage.Load*2 {
-		t.Errorf("server CPU = %v cores, want within a factor of 2 of %v", usage.Servers, usage.Load)
+		t.Errorf("the server used %v cores, want between half and twice the load generator's %v", usage.Servers, usage.Load)
 	}
 
 	if _, err := procstat.New(1 << 24).Measure(func() {}); err == nil {

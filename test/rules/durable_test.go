@@ -21,7 +21,7 @@ func TestFilesAreWrittenDurably(t *testing.T) {
 	t.Parallel()
 	for _, example := range []string{"os.Rename(a, b)", "os.WriteFile(a, b, 0)", "os.Create(a)", "unix.Renameat2("} {
 		if !unsyncedCallRE.MatchString(example) {
-			t.Errorf("pattern %s does not match %s", unsyncedCallRE, example)
+			t.Errorf("pattern %s misses the banned code %s", unsyncedCallRE, example)
 		}
 	}
 

@@ -33,7 +33,7 @@ func TestProductionCodeAvoidsBannedHTTPFunctions(t *testing.T) {
 	productionRE := regexp.MustCompile(`^(cmd|node|lb|internal/(admin|http|protocol|network/sock)|healthcheck)/`)
 	for _, rule := range httpRules {
 		if !rule.forbidden.MatchString(rule.example) {
-			t.Errorf("pattern %s does not match %s", rule.forbidden, rule.example)
+			t.Errorf("pattern %s misses the banned code %s", rule.forbidden, rule.example)
 		}
 
 		eachFile(t, func(file string, text []byte) {

@@ -174,7 +174,7 @@ func TestOnlyConsensusAndDiskPackagesImportRaft(t *testing.T) {
 }
 
 // importRules does not apply to test files, and many packages under test/ contain nothing else.
-func TestTestsDoNotImportBenchmarks(t *testing.T) {
+func TestBenchmarksAreNotImportedByTests(t *testing.T) {
 	t.Parallel()
 	for _, p := range listPackages(t) {
 		if strings.HasPrefix(p.ImportPath, module+"bench/") {

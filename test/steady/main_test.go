@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/test/failover"
 )
 
-func TestReportPrintsResultsAndEnforcesLimits(t *testing.T) {
+func TestOverloadReportShowsResultsAndExceededLimits(t *testing.T) {
 	t.Parallel()
 	overload := failover.Overload{Loops: 30, Duration: 10 * time.Minute}
 	idle := failover.OverloadResult{

@@ -156,7 +156,7 @@ func TestCheckerDetectsMissingOrExtraSetElements(t *testing.T) {
 	h := parseHistory(t, "put a 0..1", "scan - 2..3")
 	h[0].Key, h[1].Key = "s-00-a", "s-01-"
 	if f := Set(h); f != nil {
-		t.Errorf("a scan was reported as a violation for omitting a key outside its prefix: %+v", f)
+		t.Errorf("the checker wrongly required a scan to return a key outside its prefix: %+v", f)
 	}
 }
 

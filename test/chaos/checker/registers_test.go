@@ -169,7 +169,7 @@ func TestCheckerDetectsReadsThatAreTooStale(t *testing.T) {
 }
 
 // Writes must still be linearizable when reads are allowed to be stale.
-func TestWritesMustBeLinearizableEvenIfReadsMayBeStale(t *testing.T) {
+func TestStalenessCheckStillRequiresLinearizableWrites(t *testing.T) {
 	t.Parallel()
 	old := parseHistory(t, "put a 0..1", "put b 2..3", "read a 4..5")
 	twice := parseHistory(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")

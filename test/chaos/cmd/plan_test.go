@@ -79,7 +79,7 @@ func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 	}
 
 	if got, want := len(singles), len(nemesis.Faults()); got != want {
-		t.Errorf("the plan injects %d different faults on their own, want %d: %v", got, want, singles)
+		t.Errorf("the single-fault rounds cover %d different faults, want %d: %v", got, want, singles)
 	}
 	if len(pairs) < 20 {
 		t.Errorf("plan has %d fault pairs, want at least 20: %v", len(pairs), pairs)
@@ -110,7 +110,7 @@ func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 
 // With "--faults members", each membership fault runs on its own and every pair includes one.
 // Twenty rounds are spread evenly over the log stores and cluster sizes.
-func TestMembersOptionPutsMembershipFaultInEveryRound(t *testing.T) {
+func TestChaosRunCanChangeMembershipInEveryRound(t *testing.T) {
 	t.Parallel()
 	singles, settings := map[string]int{}, map[string]int{}
 	for _, s := range mustPlan(t, "--faults members --rounds 20 --level linearizable --seed 1") {
@@ -124,7 +124,7 @@ func TestMembersOptionPutsMembershipFaultInEveryRound(t *testing.T) {
 	}
 
 	if got, want := len(singles), len(mustPlan(t, "--faults members")); got != want {
-		t.Errorf("the plan injects %d different faults on their own, want %d: %v", got, want, singles)
+		t.Errorf("the single-fault rounds cover %d different faults, want %d: %v", got, want, singles)
 	}
 	if len(singles) < 7 {
 		t.Errorf("plan has %d membership faults, want at least 7: %v", len(singles), singles)
@@ -165,7 +165,7 @@ func TestPrintedCommandReproducesChaosRound(t *testing.T) {
 	}
 }
 
-func TestCommandInSummaryIncludesChosenOptions(t *testing.T) {
+func TestChaosSummaryShowsOptionsUsed(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ name, args, want string }{
 		{"mostly defaults", "--rounds 200 --seed 1 --jobs 2", "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2"},

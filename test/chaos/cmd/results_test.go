@@ -13,7 +13,7 @@ func notInterrupted() bool { return false }
 
 // Resuming reruns failed rounds but not those that passed. Only completed rounds are written to the
 // results file.
-func TestResumingSkipsRoundsThatAlreadyPassed(t *testing.T) {
+func TestResumedChaosRunSkipsRoundsThatPassed(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "new", "rounds.jsonl")
 	good, bad := chaos.Setup{Seed: 1}, chaos.Setup{Seed: 2}

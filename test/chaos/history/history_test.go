@@ -7,7 +7,7 @@ import (
 
 // A stall starts when a write becomes pending or at the previous acknowledgement, whichever is
 // later, and ends at the next acknowledgement.
-func TestLongestStallMeasuresTimeWithoutWriteProgress(t *testing.T) {
+func TestHistoryReportsLongestWriteStall(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
 	put := func(target string, call, ret time.Duration, r Result) Op {

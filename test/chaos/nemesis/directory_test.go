@@ -81,7 +81,7 @@ func TestInjectedCorruptionTruncatesFileOrFlipsBit(t *testing.T) {
 			case len(b) == len(padded) && !bytes.Equal(b[:len(data)], data) && bytes.Equal(b[len(data):], padded[len(data):]):
 				flipped++
 			default:
-				t.Errorf("%s: the file (%d bytes) is not corrupted as intended, want it truncated or changed only before its zero padding",
+				t.Errorf("%s: the file (%d bytes) is wrongly corrupted: want it truncated, or its data changed and its padding intact",
 					desc, len(b))
 			}
 		}

@@ -55,7 +55,7 @@ func TestRingPartitionDisconnectsNonAdjacentNodes(t *testing.T) {
 			blocked[to] = strings.Join(from, " ")
 		}
 		if diff := cmp.Diff(tt.want, blocked); diff != "" {
-			t.Errorf("ring %q: blocked senders mismatch (-want +got):\n%s", tt.ring, diff)
+			t.Errorf("ring %q: peers that each node cannot hear from (-want +got):\n%s", tt.ring, diff)
 		}
 	}
 }
@@ -85,18 +85,18 @@ func TestNodeRestartsOnlyAfterAllFaultsHeal(t *testing.T) {
 	}
 	c.waitUntilHealthy()
 	if got := c.FirstFinding(); got != "" {
-		t.Errorf("problem reported after both faults were healed: %q, want none", got)
+		t.Errorf("after both faults were healed, the cluster reported the problem %q, want none", got)
 	}
 
 	p.Kill()
 	c.waitUntilHealthy()
 	if got, want := c.FirstFinding(), "ended by itself"; !strings.Contains(got, want) {
-		t.Errorf("problem reported after a node exited unexpectedly = %q, want it to contain %q", got, want)
+		t.Errorf("after a node exited unexpectedly, the cluster reported %q, want it to contain %q", got, want)
 	}
 }
 
 // waitForWrite times out when there is no majority, unless an active fault could be the cause.
-func TestWaitForWriteKeepsWaitingWhileFaultIsActive(t *testing.T) {
+func TestAvailabilityCheckDoesNotTimeOutDuringFault(t *testing.T) {
 	t.Parallel()
 	o := Options(nil, 3)
 	o.LBArgs = []string{"--hold-timeout", "100ms"}
@@ -116,7 +116,7 @@ func TestWaitForWriteKeepsWaitingWhileFaultIsActive(t *testing.T) {
 }
 
 // A log message that merely mentions a panic must not count as one.
-func TestOnlyRealCrashesInLogAreTreatedAsPanics(t *testing.T) {
+func TestPanicsAreDistinguishedFromOrdinaryLogLines(t *testing.T) {
 	t.Parallel()
 	for log, want := range map[string]bool{
 		"error: it is damaged":                      false,

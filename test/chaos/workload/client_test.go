@@ -89,10 +89,10 @@ func TestResponsesAreRecordedInHistory(t *testing.T) {
 			got = fmt.Sprintf("%s %s", o.Result, o.Value)
 			unknown := o.Result == history.Unknown
 			if pending := o.Return == history.Never; pending != unknown {
-				t.Errorf("%s: operation recorded as unfinished = %t, want %t", tt.name, pending, unknown)
+				t.Errorf("%s: the history marks the operation as unfinished: got %t, want %t", tt.name, pending, unknown)
 			}
 			if changed := c.id != o.Client; changed != unknown {
-				t.Errorf("%s: client ID changed = %t, want %t", tt.name, changed, unknown)
+				t.Errorf("%s: the client took a new ID after the operation: got %t, want %t", tt.name, changed, unknown)
 			}
 		}
 		if got != tt.want {

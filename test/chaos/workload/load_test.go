@@ -41,7 +41,7 @@ func TestWorkloadsCanBeSelectedByName(t *testing.T) {
 }
 
 // With ReconnectOneIn set, some clients keep opening new connections while the rest reuse theirs.
-func TestLoadUsesBothNewAndReusedConnections(t *testing.T) {
+func TestWorkloadMixesNewAndReusedConnections(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	requests := map[string]int{} // keyed by remote address
