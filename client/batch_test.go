@@ -302,7 +302,7 @@ func TestBatchContinuesWhenSomeCallersGiveUp(t *testing.T) {
 }
 
 // This test is not parallel, because other tests would take series from the process-wide pool.
-func TestCancelledBatchedWriteCannotOverwriteNextWrite(t *testing.T) {
+func TestCancelledWriteInBatchCannotOverwriteNewerValue(t *testing.T) {
 	f := newBatchFixture(t, node.Config{})
 	db, arrived, resume := f.gatedClient()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -320,7 +320,7 @@ func TestCancelledBatchedWriteCannotOverwriteNextWrite(t *testing.T) {
 	}
 }
 
-func TestSlowBatchResponseIsAcceptedDuringRetry(t *testing.T) {
+func TestClientAcceptsLateBatchResponseWhileRetrying(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	db, _, resume := f.gatedClient()
@@ -333,7 +333,7 @@ func TestSlowBatchResponseIsAcceptedDuringRetry(t *testing.T) {
 	wantResults(t, results, "1", "not_a_number")
 }
 
-func TestHungBatchLeavesTimeToRetry(t *testing.T) {
+func TestCallsAreRetriedBeforeDeadlineIfBatchHangs(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), 3500*time.Millisecond)
@@ -343,7 +343,7 @@ func TestHungBatchLeavesTimeToRetry(t *testing.T) {
 	wantResults(t, results, "1", "text", "1")
 }
 
-func TestLoneLargeOrTracedWritesAreNotBatched(t *testing.T) {
+func TestWriteIsNotBatchedIfAloneOrLargeOrTraced(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
 	db := f.client(forward)
@@ -427,7 +427,7 @@ func TestBlockedWriteDoesNotDelayRestOfBatch(t *testing.T) {
 
 	f.wantAlone(1)
 	if free, held := f.get("ok/free").ETag, f.get("ok/held").ETag; free >= held {
-		t.Errorf("the unblocked write has ETag %d, want it to commit before the blocked write (ETag %d)", free, held)
+		t.Errorf("the unblocked write got ETag %d and the blocked write got %d, want the unblocked write to commit first", free, held)
 	}
 }
 
@@ -480,7 +480,7 @@ func checkReadAfterWrite(t *testing.T, db *client.Client, key, value string) {
 	}
 }
 
-func TestBatchedWriteIsNotAppliedIfItTimesOutDuringOutage(t *testing.T) {
+func TestExpiredWriteInBatchIsNotAppliedAfterOutage(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
 	c.Nodes[0].Kill()

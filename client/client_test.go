@@ -68,7 +68,7 @@ func TestClientDetectsThatServerIsNotDengine(t *testing.T) {
 	}
 }
 
-func TestWatchDoesNotCopyAllKeysOnChange(t *testing.T) {
+func TestWatchDoesNotCopyAllKeysWhenOneChanges(t *testing.T) {
 	const keys, changes = 20_000, 100
 	all := strings.Builder{}
 	for i := range keys {

@@ -45,7 +45,7 @@ func deadIdleConnectionsAreClosed(f *fixture) {
 	c.want("add @a 1", "2")
 	c.want("get @a", "2")
 	if n := deadAttempts.Load(); n != 1 {
-		f.t.Errorf("client tried %d dead connections, want 1", n)
+		f.t.Errorf("after its pooled connections died, the client tried %d of them, want 1", n)
 	}
 }
 

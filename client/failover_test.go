@@ -77,7 +77,7 @@ func checkBatched(t *testing.T, metrics map[string]float64, class string) {
 
 	t.Logf("%.0f %ss took %.0f requests", operations, class, requests)
 	if limit := operations * 3 / 4; requests >= limit {
-		t.Errorf("number of %s requests at the balancer = %.0f, want fewer than %.0f with batching", class, requests, limit)
+		t.Errorf("%s calls took %.0f HTTP requests, want batching to keep that below %.0f", class, requests, limit)
 	}
 }
 

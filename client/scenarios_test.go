@@ -184,7 +184,7 @@ func deadAddressesAreSkipped(f *fixture) {
 	c.want("put @a 1", "ok")
 	c.want("get @a", "1")
 	if n := failures.Load(); n != 4 {
-		f.t.Errorf("broken addresses received %d requests, want 4", n)
+		f.t.Errorf("the failing servers received %d requests in total, want 4", n)
 	}
 
 	hung := f.proxy(func(*http.Request, string) action { return hang })
@@ -280,7 +280,7 @@ func leasesSurviveLostResponses(f *fixture) {
 	var renewals atomic.Int32
 	url := lossyProxy(f, func(r *http.Request, body string) {
 		if r.Header.Get("Idempotency-Key") != "" {
-			f.t.Errorf("request %s has an Idempotency-Key, so it would fail if the deduplication table were full", body)
+			f.t.Errorf("request %s has an Idempotency-Key header, want none for lease requests", body)
 		}
 		if strings.Contains(body, "touch") {
 			renewals.Add(1)
@@ -412,7 +412,7 @@ func stolenLockIsLost(f *fixture) {
 	c.want("put-locked @a 1", "condition failed")
 	c.want("release", "lock lost")
 	if got := f.get("locks/@between-renewals").Value; got != "thief" {
-		f.t.Errorf("after the former holder released a stolen lock, its value = %q, want the new holder's (thief)", got)
+		f.t.Errorf("lock value = %q after the former holder called Release, want it to remain \"thief\"", got)
 	}
 
 	c.want("lock @at-a-renewal 3 60", "ok")
@@ -537,7 +537,7 @@ func listAndWatchReadAllPages(f *fixture) {
 	c.want("next", "-@1400 @1500=z")
 
 	if n := fullReads.Load(); n != 1 {
-		f.t.Errorf("watch read all keys %d times, want once", n)
+		f.t.Errorf("the watch fetched the full list of keys %d times, want once", n)
 	}
 }
 
@@ -662,7 +662,7 @@ func writeIsNotRetriedAfterSuspend(f *fixture) {
 }
 
 // Pressing Ctrl-C while a lock is being written must not leave its key behind. See
-// TestCancellingLockOrRegisterLeavesNoKeyBehind for Go.
+// TestLockAndRegisterLeaveNoKeyIfCancelled for Go.
 func interruptedLockLeavesNoKey(f *fixture) {
 	puts := 0
 	c := f.connect(f.proxy(func(_ *http.Request, body string) action {

@@ -216,7 +216,7 @@ func TestWatchFailsOverFromHungServer(t *testing.T) {
 
 // Services often pass in their own requests' contexts, which may be cancelled before an attempt
 // times out. The client must still switch away from a hung server.
-func TestClientLeavesHungServerAfterCallIsCancelled(t *testing.T) {
+func TestClientAvoidsHungServerAfterCallIsCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
@@ -229,7 +229,7 @@ func TestClientLeavesHungServerAfterCallIsCancelled(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			timer := time.AfterFunc(2*time.Second, cancel)
 			if err := db.Delete(ctx, "a"); !errors.Is(err, want) {
-				t.Errorf("with the first server hung, Delete call %d returned %v, want %v", i+1, err, want)
+				t.Errorf("with the first server hung, Delete call #%d returned %v, want %v", i+1, err, want)
 			}
 			timer.Stop()
 			cancel()
@@ -239,7 +239,7 @@ func TestClientLeavesHungServerAfterCallIsCancelled(t *testing.T) {
 
 // Each call is too short to fail over by itself, but their waits add up until the client switches
 // servers.
-func TestClientLeavesHungServerAfterManyShortTimeouts(t *testing.T) {
+func TestClientAvoidsHungServerAfterManyShortTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 50*time.Millisecond, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
@@ -282,10 +282,10 @@ func TestClientStaysOnHealthyServerDespiteShortTimeouts(t *testing.T) {
 
 				start := time.Now()
 				if err := db.Delete(t.Context(), "a"); err != nil {
-					t.Fatalf("after earlier calls timed out in %v, Delete failed: %v", limit, err)
+					t.Fatalf("Delete failed after earlier calls hit their %v timeout: %v", limit, err)
 				}
 				if took := time.Since(start); took != latency {
-					t.Fatalf("after earlier calls timed out in %v, Delete took %v, want %v", limit, took, latency)
+					t.Fatalf("after earlier calls hit their %v timeout, Delete took %v, want %v", limit, took, latency)
 				}
 			}
 		})
@@ -298,7 +298,7 @@ func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host != "a:1" {
-				t.Errorf("client switched to %s, want it to stay on a:1", r.URL.Host)
+				t.Errorf("client switched to server %s, want it to stay on the first server", r.URL.Host)
 			}
 			if r.URL.Query().Has("wait") {
 				return hangForever(r)
@@ -318,7 +318,7 @@ func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
 
 // The server takes 20 ms to reject each attempt. The deadline must never interrupt the last
 // attempt, or the outcome would be unknown.
-func TestRejectedWriteHasKnownOutcome(t *testing.T) {
+func TestRejectedWriteIsReportedAsDefiniteFailure(t *testing.T) {
 	for timeout := time.Second; timeout < 3*time.Second; timeout += 7 * time.Millisecond {
 		synctest.Test(t, func(t *testing.T) {
 			db := fakeClient(t, timeout, func(r *http.Request) (*http.Response, error) {
@@ -437,7 +437,7 @@ func TestLockRenewsAndExpiresOnSchedule(t *testing.T) {
 
 // If a lock was renewed in time, Release must not report it as lost just because the cluster is
 // down.
-func TestReleaseDuringOutageDoesNotReportLockLost(t *testing.T) {
+func TestLockIsNotReportedLostIfReleasedDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &lockServer{writeLatency: time.Millisecond}
 		lock, err := fakeClient(t, 0, s.roundTrip).Lock(t.Context(), "a", 2*time.Second)
@@ -457,7 +457,7 @@ func TestReleaseDuringOutageDoesNotReportLockLost(t *testing.T) {
 	})
 }
 
-func TestCancellingLockOrRegisterLeavesNoKeyBehind(t *testing.T) {
+func TestLockAndRegisterLeaveNoKeyIfCancelled(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *client.Client){
 		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour) },
 		"Register": func(ctx context.Context, db *client.Client) { _, _ = db.Register(ctx, "a", "up", time.Hour) },

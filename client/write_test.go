@@ -42,7 +42,7 @@ func TestClientDoesNotReuseHalfClosedConnection(t *testing.T) {
 	}
 
 	if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
-		t.Fatalf("first Put = %v, want success because the server responded with 200 after the half-close", err)
+		t.Fatalf("Put = %v, want success because the server responded with 200 on the half-closed connection", err)
 	}
 
 	_, err = db.Put(t.Context(), "a", "2", 0)

@@ -190,7 +190,7 @@ func TestMajorityLossAndRecoveryAreReported(t *testing.T) {
 }
 
 // Unlike the CLI, the balancer's live page does not include a command line in its requests.
-func TestEventSaysWhenActionCameFromWebPage(t *testing.T) {
+func TestPauseFromWebPageIsAttributedToThatPage(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, nil)
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

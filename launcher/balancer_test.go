@@ -74,7 +74,7 @@ func TestClusterRunsWithoutBalancer(t *testing.T) {
 }
 
 // Clients only connect through the balancer, so status and wait must fail while it is unavailable.
-func TestUnavailableBalancerMakesStatusAndWaitFail(t *testing.T) {
+func TestStatusAndWaitCommandsFailIfBalancerIsDown(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
 	wantUnavailable := func(reason string) {

@@ -176,6 +176,6 @@ func TestPortSettingsAreNotSavedIfStartupFails(t *testing.T) {
 	err = launch(t, cfg).wait()
 	wantError(t, "Run with an existing cluster", err, "cannot use other ports")
 	if err != nil && strings.Contains(err.Error(), "or use other ports") {
-		t.Errorf("Run with an existing cluster = %q, want no suggestion to use other ports", err)
+		t.Errorf("port conflict error for an existing cluster = %q, want no suggestion to use other ports", err)
 	}
 }

@@ -137,7 +137,7 @@ func TestStartupFailsFastIfAppHasNoLeaderEndpoint(t *testing.T) {
 	wantCleanedUp(t, cfg, nil)
 }
 
-func TestCustomLeaderEndpointIsRejectedForDengineNodes(t *testing.T) {
+func TestLeaderEndpointOfDengineNodesCannotBeChanged(t *testing.T) {
 	t.Parallel()
 	cfg := newConfig(t)
 	cfg.Nodes = 1

@@ -173,7 +173,7 @@ func TestLauncherStopsClusterIfOutputPipeBreaks(t *testing.T) {
 			}
 			<-out.full
 			if _, err := client.Send(t.Context(), "kill", []string{"n2"}, 0); err != nil {
-				t.Errorf("the kill command failed after the launcher got ENOSPC writing its output: %v", err)
+				t.Errorf("the kill command failed while the launcher's output was on a full disk: %v", err)
 			}
 			err = <-done
 		case err = <-done:

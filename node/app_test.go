@@ -229,7 +229,7 @@ func TestProfilingRequiresAdminPermission(t *testing.T) {
 
 	req, _ := http.NewRequest("GET", "/debug/pprof/", nil)
 	if _, pattern := http.DefaultServeMux.Handler(req); pattern != "" {
-		t.Errorf("http.DefaultServeMux serves %q, want no pprof handlers", pattern)
+		t.Errorf("http.DefaultServeMux has a handler for %q, want no pprof handlers", pattern)
 	}
 }
 

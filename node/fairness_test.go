@@ -177,7 +177,7 @@ func TestNodeFreesStoredResponseAfterDelivery(t *testing.T) {
 	}
 }
 
-func TestRetryIsRecognisedDespiteNewMultipartBoundary(t *testing.T) {
+func TestDeduplicationIgnoresMultipartBoundary(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, setupCounter)
 	post := func(item string) harness.Response {

@@ -109,16 +109,16 @@ func TestMiddlewareRunsOutsideTheTransaction(t *testing.T) {
 		t.Errorf("outer middleware ran %d times, want 2", got)
 	}
 	if got := get(t, n, "requests"); got != "2" {
-		t.Errorf("the inner middleware committed %q times for a request and its retry, want 2", got)
+		t.Errorf("a request and its retry caused %q commits by the inner middleware, want 2", got)
 	}
 	if got := get(t, n, "executions"); got != "1" {
-		t.Errorf("the handler committed %q times for a request and its retry, want 1", got)
+		t.Errorf("a request and its retry caused %q commits by the handler, want 1", got)
 	}
 }
 
 // Whatever the middleware does, the reported outcome must match what was committed. Each case
 // registers a route and calls it through the balancer.
-func TestWriteOutcomeIsReportedCorrectlyDespiteMiddleware(t *testing.T) {
+func TestMiddlewareCannotMisreportOutcomeOfWrite(t *testing.T) {
 	t.Parallel()
 	type middleware = func(w http.ResponseWriter, r *http.Request, next http.Handler)
 	release := make(chan struct{})
@@ -273,7 +273,7 @@ func TestMiddlewareResponseIsNotReplayedOnRetry(t *testing.T) {
 
 // Once middleware has returned, it can no longer start a transaction. If it returns without waiting
 // for a commit, the client is told that the outcome is unknown.
-func TestMiddlewareCannotHideCommitByReturningEarly(t *testing.T) {
+func TestWriteOutcomeIsUnknownIfMiddlewareReturnsEarly(t *testing.T) {
 	t.Parallel()
 	responded := make(chan struct{})
 	committed := make(chan struct{})
@@ -303,7 +303,7 @@ func TestMiddlewareCannotHideCommitByReturningEarly(t *testing.T) {
 	wantStatus(t, "POST /early", resp, 504)
 	wantHeader(t, "POST /early", resp, "Dengine-Outcome", "unknown")
 	if got := get(t, n, "/late"); got != "" {
-		t.Errorf("the handler stored %q although the response had already been sent, want no write", got)
+		t.Errorf("the handler wrote %q to the store after the response was sent, want no write", got)
 	}
 }
 

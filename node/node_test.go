@@ -336,7 +336,7 @@ func TestTransactionSeesItsOwnWrites(t *testing.T) {
 			return result
 		})
 		if err != result {
-			t.Errorf("Update = %v, want its callback's result, %v", err, result)
+			t.Errorf("Update = %v, want %v as returned by its callback", err, result)
 		}
 	}
 

@@ -12,7 +12,7 @@ import (
 
 // A balancer discovers the cluster from a follower's API port, even if a catch-all route serves a
 // forged report. The follower's 503s are not counted as errors.
-func TestBalancerDiscoversNodesDespiteCatchAllRoute(t *testing.T) {
+func TestCatchAllRouteDoesNotHideNodesFromBalancer(t *testing.T) {
 	t.Parallel()
 	members := make([]node.Member, 3)
 	for i := range members {

@@ -75,10 +75,10 @@ func TestBackgroundTasksFinishBeforeNodeStops(t *testing.T) {
 		<-ctx.Done()
 		n.Go(func(ctx context.Context) error {
 			if err := n.Update(n.Context(), put("late", "write")); err != nil {
-				t.Errorf("a new task could not write during shutdown: %v", err)
+				t.Errorf("a background task could not write when started during shutdown: %v", err)
 			}
 			if ctx.Err() == nil {
-				t.Error("a new task's context is not cancelled although the node is shutting down")
+				t.Error("a background task got a live context when started during shutdown, want a cancelled one")
 			}
 			finished.Add(1)
 			return nil
@@ -135,7 +135,7 @@ func TestCloseWaitsForTaskStartedByLastRequest(t *testing.T) {
 }
 
 // After a crash, the old leader's task can no longer write, and the task starts on the new leader.
-func TestBackgroundTaskCannotWriteOnCrashedLeader(t *testing.T) {
+func TestBackgroundTaskMovesToNewLeaderAfterCrash(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{}, 100)
 	lastWrites := make(chan error, 100)

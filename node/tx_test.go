@@ -105,7 +105,7 @@ func TestCommitHookRunsOnlyAfterTransactionCommits(t *testing.T) {
 			return result
 		})
 		if err == nil {
-			t.Errorf("Update succeeded in incrementing a non-numeric value (its callback returned %v), want an error", result)
+			t.Errorf("Update succeeded, want an error (its callback incremented a non-numeric value and returned %v)", result)
 		}
 		if got := e.take(); got != "" {
 			t.Errorf("OnCommit callbacks recorded %q after a failed Update, want no calls", got)
@@ -198,7 +198,7 @@ func TestCommitHookIsSkippedIfOutcomeIsUnknown(t *testing.T) {
 
 // ScanBackward sees the transaction's own writes, and only conflicts with writes to the range that
 // it actually visited.
-func TestReverseScanConflictsOnlyWithWritesInScannedRange(t *testing.T) {
+func TestOnlyWritesInScannedRangeConflictWithReverseScan(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	for _, key := range []string{"a", "k/1", "k/3", "k/5", "k/7", "l"} {
@@ -251,7 +251,7 @@ func TestReverseScanConflictsOnlyWithWritesInScannedRange(t *testing.T) {
 	}
 }
 
-func TestPostponedTransactionRerunsWhenDueOrKeyChanges(t *testing.T) {
+func TestPostponedTransactionWakesOnTimerOrWrite(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{}, nil)
 	errDone := errors.New("done")
@@ -276,10 +276,10 @@ func TestPostponedTransactionRerunsWhenDueOrKeyChanges(t *testing.T) {
 			return errDone
 		})
 		if err != errDone {
-			t.Errorf("%s returned %v, want its callback's error, %v", name, err, errDone)
+			t.Errorf("%s = %v, want %v as returned by its callback", name, err, errDone)
 		}
 		if early := time.Until(wakeAt); early > 0 {
-			t.Errorf("%s reran its function %v too early", name, early)
+			t.Errorf("%s reran its callback %v before the requested time", name, early)
 		}
 
 		ctx, cancel := context.WithCancel(t.Context())

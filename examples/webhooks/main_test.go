@@ -172,7 +172,7 @@ func TestWebhookIsDeliveredDespiteFailures(t *testing.T) {
 			t.Errorf("Idempotency-Key = %q, want %q", got, want)
 		}
 		if early := time.Until(at); early > 0 {
-			t.Errorf("webhook was called %v early", early)
+			t.Errorf("webhook was called %v before its scheduled time", early)
 		}
 		if calls.Add(1) == 1 {
 			w.WriteHeader(http.StatusBadGateway)
@@ -209,7 +209,7 @@ func TestWebhookFollowsOnlyRedirectsThatKeepBody(t *testing.T) {
 		receiver := httptest.NewServer(mux)
 		j := job{URL: receiver.URL + "/old", Body: "hello"}
 		if got := j.call(t.Context()); got != want {
-			t.Errorf("webhook redirected with status %d: delivered = %v, want %v", status, got, want)
+			t.Errorf("after a %d redirect, webhook delivered = %v, want %v", status, got, want)
 		}
 		receiver.Close()
 	}

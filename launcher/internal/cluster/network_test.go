@@ -36,7 +36,7 @@ func TestNetworkFaultsAffectOnlyExpectedLinks(t *testing.T) {
 			pairs = append(pairs, cut[i].From+"-"+cut[i].To)
 		}
 		if got := strings.Join(pairs, " "); got != tt.want {
-			t.Errorf("partitioning nodes %v cut the links %q, want %q", tt.partitioned, got, tt.want)
+			t.Errorf("with nodes %v partitioned, the broken links are %q, want %q", tt.partitioned, got, tt.want)
 		}
 	}
 

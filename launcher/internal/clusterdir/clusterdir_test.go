@@ -32,12 +32,12 @@ func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(entries) > 0 {
-			t.Errorf("path initially held %s: the new directory contains %v, want it empty", initial, entries)
+			t.Errorf("case %s: the directory contains %v after MoveAside, want it empty", initial, entries)
 		}
 
 		if initial != "data" {
 			if old != "" {
-				t.Errorf("path initially held %s: MoveAside = %q, want an empty path", initial, old)
+				t.Errorf("case %s: MoveAside = %q, want an empty path because there was no data to move", initial, old)
 			}
 			continue
 		}
@@ -51,7 +51,7 @@ func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 }
 
 // Nodes returns the saved nodes, plus new ones if a larger cluster is requested.
-func TestSavedNodeListIsValidatedAndExtended(t *testing.T) {
+func TestSavedNodeListCanGrowButMustBeValid(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name, saved string

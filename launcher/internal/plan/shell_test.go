@@ -58,7 +58,7 @@ func TestCustomCommandBehavesAsIfTypedInShell(t *testing.T) {
 
 // The program must replace the shell, because the kernel only kills direct children when dengine-up
 // dies.
-func TestSimpleCommandReplacesShellProcess(t *testing.T) {
+func TestSimpleShellCommandIsRunWithExec(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{`sh -c 'true; echo $$'`, `A='x; y' B="&${A}" sh -c "echo \$\$" $((1 + 1)) 2>&1`} {
 		cmd := exec.Command("/bin/sh", shellArgs(command, nil)...)

@@ -37,14 +37,14 @@ func TestAutomaticPortSelectionSkipsBusyPorts(t *testing.T) {
 
 		second, ok := FreeOffset(o, 0, unclaimed)
 		if !ok {
-			t.Fatal("found no other range of free ports after occupying a port in the first")
+			t.Fatal("FreeOffset found no alternative ports when its first choice was busy")
 		}
 		if second == first {
 			t.Errorf("FreeOffset chose port offset %d, want a different one because %s is in use", second, l.Addr())
 		}
 		return
 	}
-	t.Error("another process took the port on every attempt")
+	t.Error("test setup could not occupy a port, because another process always took it first")
 }
 
 // A program listening on ::1 would intercept clients that connect to localhost.
@@ -78,7 +78,7 @@ func TestBusyPortIsDetectedEvenIfBindSucceeds(t *testing.T) {
 	}
 }
 
-func TestPortConflictErrorSaysHowToFindPortOwner(t *testing.T) {
+func TestErrorSaysHowToFindProcessThatHoldsPort(t *testing.T) {
 	t.Parallel()
 	// No process can hold an invalid port, so none is identified.
 	got := fmt.Sprint(CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:99999"}}))
