@@ -128,7 +128,7 @@ func TestBackupIsConsistentDuringWrites(t *testing.T) {
 				t.Errorf("writer %d: counter in the backup = %d, want at least the acknowledged value %d", w, second, minAcked[w])
 			}
 			if first != second && first != second+1 {
-				t.Errorf("writer %d: backup is inconsistent: first counter = %d, want %d or %d", w, first, second, second+1)
+				t.Errorf("the backup is inconsistent: the first counter of writer %d is %d, want %d or %d", w, first, second, second+1)
 			}
 		}
 	}
@@ -224,7 +224,7 @@ func TestRestoreDoesNotReuseETagsIndexesOrTerms(t *testing.T) {
 			if value == "" {
 				t.Errorf("%s: %s header is missing", what, name)
 			} else if before := seen[name+value]; before != "" {
-				t.Errorf("%s: %s %s was already used by %s", what, name, value, before)
+				t.Errorf("%s: the %s header is %s, the same as for %s; want a new value", what, name, value, before)
 			}
 			seen[name+value] = what
 		}

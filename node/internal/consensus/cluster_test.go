@@ -36,7 +36,7 @@ func (c *cluster) makeLeader(leader int) {
 	harness.Eventually(c.T, c.Configs[leader].ID+" to catch up with the leader", func() error {
 		for _, i := range c.Others(leader) {
 			if n := c.Nodes[i]; n.Group.Report().Primary && n.Group.LastIndex() > c.Nodes[leader].Group.LastIndex() {
-				return fmt.Errorf("%s has a longer log", c.Configs[i].ID)
+				return fmt.Errorf("the leader, %s, still has a longer log", c.Configs[i].ID)
 			}
 		}
 		return nil

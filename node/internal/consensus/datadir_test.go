@@ -236,7 +236,7 @@ func stoppedNode(t *testing.T, store consensus.LogStore) (c *cluster, keys strin
 // If a file is truncated or has a flipped bit, the node must either start with all its keys intact,
 // or fail with an error that identifies the file and explains how to recover. This test targets the
 // snapshot and identity files. Log corruption is covered in package storage.
-func TestNodeReportsCorruptFileOrStartsWithDataIntact(t *testing.T) {
+func TestCorruptFileNeverCausesSilentDataLoss(t *testing.T) {
 	t.Parallel()
 	if harness.Race {
 		t.Skip("starts a node about a hundred times in a row, which gives the race detector nothing new to check")

@@ -62,7 +62,7 @@ func TestFollowerRejectsElectionProposalFromOldTerm(t *testing.T) {
 		t.Fatalf("election proposal from the previous term failed: %v", err)
 	}
 	if supports {
-		t.Error("follower accepted its leader's election proposal from the previous term, want it rejected")
+		t.Error("the follower agreed to an election that was proposed in an old term, want it to refuse")
 	}
 
 	supports, err = follower.RequestSupport(c.Configs[l].ID, follower.Term())
@@ -70,7 +70,7 @@ func TestFollowerRejectsElectionProposalFromOldTerm(t *testing.T) {
 		t.Fatalf("election proposal from the current term failed: %v", err)
 	}
 	if !supports {
-		t.Error("follower rejected its leader's election proposal from the current term, want it accepted")
+		t.Error("the follower refused an election that its current leader proposed, want it to agree")
 	}
 }
 
@@ -116,7 +116,7 @@ func TestElectionIsNotCalledIfLeaderOrTermHasChanged(t *testing.T) {
 
 // raft blocks on its observer, so its state cannot change between our final check and the moment it
 // accepts a TimeoutNow.
-func TestBlockingRaftObserverFreezesRoleAndTerm(t *testing.T) {
+func TestRaftKeepsRoleAndTermWhileObserverIsBlocked(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()

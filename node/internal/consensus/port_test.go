@@ -223,7 +223,7 @@ func TestRaftPortEnforcesDocumentedPermissions(t *testing.T) {
 			}
 			want := strings.TrimSpace(cells[i]) == "yes"
 			if err := sender.Send(t, leader.Group, message); (err == nil) != want {
-				t.Errorf("sending %q as the peer in column %d of the permissions table: error = %v, want accepted = %t", message, i+1, err, want)
+				t.Errorf("message %q from sender %d returned error %v, but the permissions table says allowed = %t", message, i+1, err, want)
 			}
 		}
 	}
@@ -276,7 +276,7 @@ func TestRemovedNodeCannotImpersonateOthers(t *testing.T) {
 	c.Start(member)
 	removedPeer.ID = "new"
 	if err := c.listen(removedPeer, member).Send(t, c.Nodes[member].Group, "R"); err == nil {
-		t.Error("leaderless node accepted a Raft connection from a removed node that changed its ID, want an error")
+		t.Error("a removed node used a new ID to open a Raft connection to a leaderless node, want it rejected")
 	}
 }
 

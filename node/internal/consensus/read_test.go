@@ -32,7 +32,7 @@ func TestDelayedResponsesDoNotConfirmLeadership(t *testing.T) {
 					return
 				}
 			}
-			t.Errorf("VerifyLeader never caused a stale read in %d tries, so this test cannot detect the bug", tries)
+			t.Errorf("the injected bug (relying on VerifyLeader) caused no stale read in %d tries, want at least one", tries)
 		})
 	}
 }
@@ -97,7 +97,7 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 
 // A follower may apply and serve an entry that the leader has committed but not yet applied, so the
 // leader's applied index is too low to use as a read index.
-func TestReadsStayLinearizableWhenLeaderAppliesLate(t *testing.T) {
+func TestReadsAreFreshEvenIfLeaderHasUnappliedEntries(t *testing.T) {
 	t.Parallel()
 	for _, injectBug := range []bool{false, true} {
 		t.Run(fmt.Sprint("applied=", injectBug), func(t *testing.T) {
@@ -140,7 +140,7 @@ func TestReadsStayLinearizableWhenLeaderAppliesLate(t *testing.T) {
 			read := c.GetAsync(reader, "k", clustertest.Linearizable)
 			if injectBug {
 				if got := <-read; got.Value != "old" {
-					t.Errorf("with the bug deliberately injected, read = %+v, want a stale value to prove that the test detects it", got)
+					t.Errorf("the read returned %+v, want the injected bug to make it stale", got)
 				}
 				return
 			}

@@ -37,7 +37,7 @@ func (c *cluster) restoreOn(i int, saved []byte) error {
 }
 
 // A running node only restores a backup if all the nodes are empty.
-func TestRunningNodeRestoresBackupOnlyIfClusterIsEmpty(t *testing.T) {
+func TestOnlineRestoreRequiresEmptyCluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, clustertest.Timeouts300ms)
 	c.Put(c.Leader(), "a", "saved")
@@ -73,7 +73,7 @@ func TestRunningNodeRestoresBackupOnlyIfClusterIsEmpty(t *testing.T) {
 		t.Errorf(`read after restore = %+v, want "saved"`, got)
 	}
 	if after := c.Nodes[1].Group.Report().After; len(after) != 1 {
-		t.Errorf("the restored cluster says that it replaces clusters %q, want only the original one", after)
+		t.Errorf("the restored cluster lists %q as its predecessors, want only the original one", after)
 	}
 }
 

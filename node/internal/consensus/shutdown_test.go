@@ -56,7 +56,7 @@ func TestClosingTheOnlyNodeWaitsForInFlightWrites(t *testing.T) {
 
 // Close can be called at any point during Start, and must not leave anything running in the data
 // directory.
-func TestClosingNodeDuringStartupStopsRaft(t *testing.T) {
+func TestRaftStopsIfNodeIsClosedDuringStartup(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
 	c.Put(0, "a", "v")

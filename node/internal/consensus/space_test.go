@@ -163,7 +163,7 @@ func TestNodeReclaimsSpaceOnFullDisk(t *testing.T) {
 
 // The log must not grow while a snapshot needs the remaining disk space. A leader rejects writes
 // and a follower stops accepting entries, while the other nodes carry on.
-func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
+func TestLogLeavesDiskSpaceForSnapshot(t *testing.T) {
 	t.Parallel()
 	disks := harness.NewSmallDisks(t)
 	c := newCluster(t, 3)
@@ -197,7 +197,7 @@ func TestLogStopsGrowingWhileSnapshotNeedsSpace(t *testing.T) {
 			t.Errorf("write while a follower is low on space: %v", err)
 		}
 		if after := c.Nodes[small].Group.LastIndex(); after != before {
-			t.Errorf("with n%d as leader, n%d's log grew from index %d to %d while its snapshot needed the disk space, want no growth",
+			t.Errorf("under leader n%d, the log on n%d grew from index %d to %d, using disk space needed for a snapshot",
 				leader+1, small+1, before, after)
 		}
 

@@ -144,13 +144,13 @@ func TestFollowerDetectsCrashOfLeaderItCouldNotDial(t *testing.T) {
 
 		c.killLeader()
 		if c.suspicions(late) == 0 {
-			c.t.Error("the leader crashed, but the follower that could not dial it did not suspect a crash")
+			c.t.Error("the follower behind the firewall did not notice that the leader crashed")
 		}
 	})
 }
 
 // A response from an unrelated service on the leader's port is not proof of a crash.
-func TestUnrelatedServerOnLeadersPortDoesNotProveCrash(t *testing.T) {
+func TestReplyFromUnrelatedServerIsNotTreatedAsCrash(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()

@@ -210,7 +210,7 @@ func (c *cluster) hangAndWrite(leader int) <-chan error {
 
 // The leader replicates entries before they reach its own disk. It must not acknowledge the write
 // that early, because one follower's copy is not a majority in a three-node cluster.
-func TestLeaderFsyncDelaysAcknowledgementNotReplication(t *testing.T) {
+func TestLeaderReplicatesBeforeFsyncButCommitsAfter(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()

@@ -219,7 +219,7 @@ func TestMemberWithHigherTermCanRejoin(t *testing.T) {
 
 // A poll takes so long that raft's own timer fires, making the voter a candidate and clearing the
 // leader it suspected. The voter should still call an election when the poll completes.
-func TestElectionStartsEvenIfPollingTheVotersIsSlow(t *testing.T) {
+func TestElectionStartsEvenIfVotersRespondSlowly(t *testing.T) {
 	t.Parallel()
 	const leader, candidate, voter = 0, 1, 2
 	const roundTrip = 600 * ms
@@ -338,7 +338,7 @@ func TestDefeatedCandidateRetriesWithoutWaitingForTimeout(t *testing.T) {
 // Before it can call an election, a voter has to end its previous candidacy, which requires a write
 // to its slow disk. raft's timers fire on the other voters in the meantime. They must not start
 // their own elections, because the extra disk writes would delay this one.
-func TestVotersWaitForSlowCandidateToRestartElection(t *testing.T) {
+func TestVotersWaitForCandidateWithSlowDisk(t *testing.T) {
 	t.Parallel()
 	const candidate = 4
 	const fsync = 4 * time.Second // upper bound on raft's first timeout after startup

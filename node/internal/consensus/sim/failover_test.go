@@ -223,7 +223,7 @@ func TestCandidateWithHungDiskCanShutDown(t *testing.T) {
 // The leader's election request has to wait for a new connection and is overtaken by heartbeats.
 // The follower will still act on the request, so its responses to those heartbeats must not count
 // towards the lease.
-func TestLeaderGivesUpLeaseEvenIfElectionRequestIsDelayed(t *testing.T) {
+func TestLeaderGivesUpLeaseWhenItRequestsElection(t *testing.T) {
 	t.Parallel()
 	for _, outage := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
 		run(t, fmt.Sprint("outage=", outage), options{net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
@@ -259,7 +259,7 @@ func TestLeaderGivesUpLeaseEvenIfElectionRequestIsDelayed(t *testing.T) {
 					select {
 					case <-changed:
 					case <-time.After(time.Microsecond):
-						c.t.Fatal("the node stopped being primary without notifying the goroutines that wait for role changes")
+						c.t.Fatal("the node stopped being primary without signalling a role change")
 					}
 				}
 				if group.Report().Primary {

@@ -19,7 +19,7 @@ import (
 
 // n3 starts from an older copy of its directory and can only reach a member that missed its most
 // recent start. That member must reject the copy and still accept the current directory later.
-func TestMemberThatWasAbsentIsNotFooledByOutdatedDataDir(t *testing.T) {
+func TestReturningMemberRejectsPeerWithOutdatedDataDir(t *testing.T) {
 	t.Parallel()
 	const victim = 2
 	checkCopyRejected := func(c *cluster, uninformed int, older string) {
@@ -142,7 +142,7 @@ func TestSupersededClusterStaysDisabledAfterRestart(t *testing.T) {
 
 		c.mustNotWrite("by the old members")
 		if reason := c.node(1).Group.Report().Reason; strings.Contains(reason, "backup") {
-			c.t.Errorf("disabled node's explanation = %q, want no advice to take a backup, since the node has no newer entries", reason)
+			c.t.Errorf("the disabled node recommends a backup even though it has no new data: %q", reason)
 		}
 	})
 }
@@ -166,7 +166,7 @@ func TestMemberTellsPeersThatClusterWasSuperseded(t *testing.T) {
 		c.awaitFence(2, 3, 4)
 		// The others first ask n1 whether n2 is still a member, which takes a second to time out.
 		if took := time.Since(start); took > 1300*ms {
-			c.t.Errorf("the remaining members of the superseded cluster were disabled %v after the first, want at most 1.3s", took)
+			c.t.Errorf("disabling the rest of the old cluster took %v, want at most 1.3s", took)
 		}
 
 		c.kill(0)
@@ -190,7 +190,7 @@ func TestNodeOfSupersededClusterCanBeBackedUp(t *testing.T) {
 
 		for _, when := range []string{"before a restart", "after a restart"} {
 			if reason := c.node(1).Group.Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
-				c.t.Errorf("%s: the disabled node does not warn that it may have writes that the new cluster lacks: %s", when, reason)
+				c.t.Errorf("%s: the disabled node does not warn that the new cluster may be missing writes: %s", when, reason)
 			}
 			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
 			c.must(err)
@@ -297,7 +297,7 @@ func TestWronglyDisabledNodeDoesNotDisableItsPeers(t *testing.T) {
 
 // If the leader fails to record one member's restart, it must still be able to connect to the other
 // member.
-func TestErrorRecordingOnePeersRestartDoesNotBlockOthers(t *testing.T) {
+func TestFailureToRecordRestartDoesNotBlockOtherPeers(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()

@@ -64,7 +64,7 @@ func TestClusterSurvivesLeaderCrashDuringPromotion(t *testing.T) {
 
 		c.crashBeforeDelivery(leader, uninformed)
 		if m, _ := c.findMember(uninformed, nodeName(promoted)); m.Voter {
-			c.t.Fatal("test setup: the entry that promotes the learner reached the other voter, want it dropped")
+			c.t.Fatal("test setup: the other voter was meant to miss the learner's promotion but received it")
 		}
 
 		c.mustWrite(resumeLimit, "with two of three voters")
@@ -86,7 +86,7 @@ func TestLearnerThatMissedItsPromotionHelpsElectLeader(t *testing.T) {
 
 		c.crashBeforeDelivery(leader, promoted)
 		if m, _ := c.findMember(promoted, nodeName(promoted)); m.Voter {
-			c.t.Fatal("test setup: the learner received the entry that promotes it, want it dropped")
+			c.t.Fatal("test setup: the learner was meant to miss its promotion but received it")
 		}
 
 		// A learner doesn't support an election until raft has timed out the leader.

@@ -47,7 +47,7 @@ func TestSevenNodeClusterReplicatesWrites(t *testing.T) {
 
 // StateExisting prevents bootstrapping, so no data is lost if the nodes are started without their
 // disks.
-func TestNodesDoNotBootstrapIfToldClusterAlreadyExists(t *testing.T) {
+func TestNodesConfiguredToJoinDoNotBootstrap(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
@@ -278,7 +278,7 @@ func TestNodeRecoversFromCrashDuringItsFirstStart(t *testing.T) {
 // The leader admits a node and dies before replicating the entry. The node is now running Raft but
 // is unknown to the members, so it should ask to join again, even if it ends up in a different
 // cluster. Once its log has an entry, it can no longer switch clusters.
-func TestNodeJoinsAgainIfEntryThatAddedItIsLost(t *testing.T) {
+func TestNodeRetriesJoinThatWasNeverCommitted(t *testing.T) {
 	t.Parallel()
 	admitAndForget := func(c *cluster) (leader int) {
 		leader = c.leader()
@@ -332,13 +332,13 @@ func TestNodeJoinsAgainIfEntryThatAddedItIsLost(t *testing.T) {
 		cause := c.node(leader).Group.Unreachable()[nodeName(c.spareHost())]
 		c.wantContains("first cluster's error connecting to the node", cause, "another cluster")
 		if got := c.node(c.spareHost()).Group.Cluster(); got != second {
-			c.t.Errorf("node's cluster ID after its former leader returned = %s, want it to remain %s", got, second)
+			c.t.Errorf("the node switched to cluster %s when its former leader came back, want it to stay in %s", got, second)
 		}
 	})
 }
 
 // If a node and its peers belong to different clusters, the error should include both cluster ids.
-func TestWrongClusterErrorIncludesBothClusterIDs(t *testing.T) {
+func TestErrorForClusterMismatchNamesBothClusters(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 2}, func(c *cluster) {
 		first := c.node(0).Group.Cluster()

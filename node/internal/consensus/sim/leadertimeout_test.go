@@ -256,7 +256,7 @@ func (c *cluster) renewLeaseAfterSupport() (old, candidate, voter int) {
 }
 
 // The candidate must not become primary while the late heartbeat still counts towards the old leader's lease.
-func TestVoterWaitsOutLeaseRenewedByLateHeartbeat(t *testing.T) {
+func TestLeasesDoNotOverlapAfterLateHeartbeat(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		old, candidate, _ := c.renewLeaseAfterSupport()
@@ -288,7 +288,7 @@ func TestVoterStaysOutOfElectionsUntilLeaseExpires(t *testing.T) {
 
 // A voter misses one election, supports the next, and only then hears from the current leader. Its
 // support still counts even though its term has changed, so it has to delay its vote.
-func TestVoterThatMissedElectionHonoursWinnersLease(t *testing.T) {
+func TestLeasesDoNotOverlapIfVoterMissedAnElection(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		candidate := c.leader()

@@ -32,7 +32,7 @@ func TestEveryNodeListsAllMembers(t *testing.T) {
 		for _, i := range c.initialMembers() {
 			list := c.node(i).Group.Members()
 			if list.Node != nodeName(i) {
-				c.t.Errorf("Members().Node = %s, want %s", list.Node, nodeName(i))
+				c.t.Errorf("the member list says that it came from node %s, want %s", list.Node, nodeName(i))
 			}
 			if list.Leader.ID != nodeName(leader) {
 				c.t.Errorf("%s lists %s as the leader, want %s", nodeName(i), list.Leader.ID, nodeName(leader))
@@ -249,7 +249,7 @@ func TestPermanentLearnerIsNotPromoted(t *testing.T) {
 		const joinRequestExpiry = 3 * time.Second
 		time.Sleep(joinLimit + joinRequestExpiry)
 		if queries.Swap(0) == 0 {
-			c.t.Fatal("test setup: captured no queries about the joining node's progress, want at least one")
+			c.t.Fatal("test setup: the leader was never seen asking for the new learner's progress")
 		}
 
 		c.takeTraffic()
@@ -273,7 +273,7 @@ func TestPermanentLearnerIsNotPromoted(t *testing.T) {
 }
 
 // The default quota is a quarter of the smallest voter's memory, even while that voter is down.
-func TestVoterWithLeastMemorySetsDefaultDataQuota(t *testing.T) {
+func TestDefaultQuotaDependsOnVoterWithLeastMemory(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
 		wantQuota := func(leader int, want uint64) {

@@ -136,7 +136,7 @@ func (c *cluster) checkLeader(host int, term uint64) {
 		c.t.Errorf("term on %s = %d, want %d", nodeName(host), r.Term, term)
 	}
 	if got := c.term(); got != term {
-		c.t.Errorf("highest term = %d, want %d", got, term)
+		c.t.Errorf("highest term in the cluster = %d, want %d", got, term)
 	}
 }
 

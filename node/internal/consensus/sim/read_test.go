@@ -37,7 +37,7 @@ func TestLinearizableReadsAreFreshAndBatched(t *testing.T) {
 		for i := range 300 {
 			reads.Go(func() {
 				if got, err := c.get(i%3, "a", linearizable); got != "19" {
-					c.t.Errorf("Get on %s = %q, %v, want 19", nodeName(i%3), got, err)
+					c.t.Errorf("linearizable read on %s = %q (error: %v), want the latest value, 19", nodeName(i%3), got, err)
 				}
 			})
 		}
@@ -120,7 +120,7 @@ func TestWatchDoesNotSpinWhenLeaderIsUnreachable(t *testing.T) {
 
 // If a follower and the leader together form a majority, the follower's read doesn't need a
 // confirmation round. Learners don't vote, so this shortcut does not apply to them.
-func TestReadIndexQuorumIncludesRequestingFollower(t *testing.T) {
+func TestFollowerCountsTowardsQuorumForItsOwnRead(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name       string
@@ -296,7 +296,7 @@ func TestRestartedNodeRejectsReadsUntilCaughtUp(t *testing.T) {
 }
 
 // An out-of-service node may never be updated again, so reads and watches on it must fail.
-func TestRemovingNodeAbortsItsWatchesAndTransactions(t *testing.T) {
+func TestRemovedNodeAbortsItsWatchesAndTransactions(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		removed := c.followers()[0]

@@ -53,10 +53,10 @@ func TestSurvivorCanRebuildClusterAfterMajorityIsLost(t *testing.T) {
 			c.t.Errorf("survivor has %d keys, want %d", s.Keys, keys)
 		}
 		if len(s.Abandoned) != 2 {
-			c.t.Errorf("members that the recovery would drop = %v, want 2 members", s.Abandoned)
+			c.t.Errorf("the recovery would drop members %v, want it to drop exactly two", s.Abandoned)
 		}
 		if s.Index < last.Index {
-			c.t.Errorf("survivor's index = %d, want at least %d", s.Index, last.Index)
+			c.t.Errorf("surviving node's log index = %d, want at least %d", s.Index, last.Index)
 		}
 
 		cluster, err := s.Recover(ctx)
@@ -71,7 +71,7 @@ func TestSurvivorCanRebuildClusterAfterMajorityIsLost(t *testing.T) {
 		next, err := c.node(survivor).Do(ctx, write)
 		c.must(err)
 		if next.ETag < last.ETag+1000 { // the old cluster may have issued later ETags
-			c.t.Errorf("first ETag after recovery = %d, want at least 1000 more than the last one before it, %d", next.ETag, last.ETag)
+			c.t.Errorf("first ETag after recovery = %d, want at least the previous ETag (%d) + 1000", next.ETag, last.ETag)
 		}
 
 		c.start(lost...)
@@ -155,7 +155,7 @@ func TestDisasterRecoveryFailsWhileAnyMemberIsRunning(t *testing.T) {
 }
 
 // If recovery is interrupted while replacing the old files, the next start should finish the job.
-func TestNextStartFinishesInterruptedDisasterRecovery(t *testing.T) {
+func TestInterruptedDisasterRecoveryResumesOnRestart(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 1}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
@@ -174,7 +174,7 @@ func TestNextStartFinishesInterruptedDisasterRecovery(t *testing.T) {
 		c.start(0)
 		c.awaitVoter(checkInterval, 0)
 		if after := c.node(0).Group.Report().After; !slices.Equal(after, []string{old}) {
-			c.t.Errorf("the recovered cluster says that it replaces clusters %q, want [%q]", after, old)
+			c.t.Errorf("the recovered cluster lists %q as its predecessors, want [%q]", after, old)
 		}
 		c.wantValue(0, "a", "v")
 	})
@@ -200,7 +200,7 @@ func (c *cluster) regrow() {
 
 // A restore should fence nodes left over from an earlier restore or recovery, even though the
 // backup predates their cluster.
-func TestNewRestoreSupersedesPreviouslyRebuiltCluster(t *testing.T) {
+func TestRestoreDisablesNodesFromEarlierRecovery(t *testing.T) {
 	t.Parallel()
 	for name, replace := range map[string]func(c *cluster, saved []byte){
 		"restored":  func(c *cluster, saved []byte) { c.restore(0, saved) },

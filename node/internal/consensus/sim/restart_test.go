@@ -75,7 +75,7 @@ func TestFollowerCatchesUpAfterLogCompaction(t *testing.T) {
 		c.putKeys(leader, 40)
 		c.awaitSnapshot(leader, last+30)
 		if s := c.node(leader).Status(); s.Log.First <= last+1 {
-			c.t.Errorf("leader's first log index = %d, want more than %d", s.Log.First, last+1)
+			c.t.Errorf("leader's first log index after compaction = %d, want more than %d", s.Log.First, last+1)
 		}
 
 		c.setConditions(conditions{mbit: 100}) // make the snapshot transfer take measurable time
@@ -84,7 +84,7 @@ func TestFollowerCatchesUpAfterLogCompaction(t *testing.T) {
 		// raft-wal can still read deleted entries from its last segment, so no snapshot is sent
 		// with that store.
 		if s := c.node(behind).Status(); s.Log.Store == "bolt" && s.Snapshot.Duration == "" {
-			c.t.Errorf("snapshot status = %+v, want it to include a duration", s.Snapshot)
+			c.t.Errorf("the follower reports no duration for the snapshot it installed; status: %+v", s.Snapshot)
 		}
 
 		c.stopAndStartAll()
@@ -279,7 +279,7 @@ func TestConcurrentWritesAreAppliedOnceOnAllNodes(t *testing.T) {
 
 // A member hears about n3's latest incarnation second-hand and then restarts. It must still reject
 // an older copy of n3's directory, with no other member available to help.
-func TestMemberRemembersPeerRestartReportedByOthers(t *testing.T) {
+func TestMemberLearnsFromPeersThatDataDirIsOutdated(t *testing.T) {
 	t.Parallel()
 	const copied, informed = 2, 3
 	simulate(t, options{nodes: 5}, func(c *cluster) {

@@ -114,7 +114,7 @@ func TestOutdatedDataDirStaysRejectedAcrossRestarts(t *testing.T) {
 		var stored struct{ Runs []string }
 		c.must(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
 		if len(stored.Runs) >= manyStarts {
-			c.t.Errorf("the node still stores %d restart records after all members accepted its latest restart, want fewer than %d",
+			c.t.Errorf("the node has %d restart records after pruning was due, want fewer than %d",
 				len(stored.Runs), manyStarts)
 		}
 	})
@@ -283,7 +283,7 @@ func (c *cluster) revertLeader() (leader int, followers []int) {
 
 // A reverted leader must stop without taking any other node down, even if no new leader has been
 // elected. transport/conflict_internal_test.go covers its messages from an earlier term.
-func TestRolledBackLeaderStopsWithoutHarmingOtherNodes(t *testing.T) {
+func TestLeaderThatWasRolledBackStopsWithoutHarmingPeers(t *testing.T) {
 	t.Parallel()
 	for name, reconnect := range map[string]func(c *cluster, reverted int, healthy []int){
 		"the same term": func(c *cluster, _ int, healthy []int) {
@@ -309,7 +309,7 @@ func TestRolledBackLeaderStopsWithoutHarmingOtherNodes(t *testing.T) {
 // A deposed leader with uncommitted entries installs a snapshot and is later re-elected. If a
 // follower's log ends within the range of those stale entries, it must not receive them or treat
 // them as a conflict.
-func TestLeadersStaleUncommittedEntriesDoNotHarmFollower(t *testing.T) {
+func TestReelectedLeaderDoesNotReplicateStaleEntries(t *testing.T) {
 	t.Parallel()
 	const deposed = 0
 	tune := func(cfg *engine.Config) {

@@ -13,7 +13,7 @@ import (
 
 // After two conflicts, a transaction that reads every key blocks all other writes. Session commands
 // and ticks don't modify keys, so the leader should still execute them.
-func TestBlockingWritesDoesNotBlockSessionsOrClockTicks(t *testing.T) {
+func TestRangeLockDoesNotBlockSessionsOrClusterClock(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		ctx := context.Background()

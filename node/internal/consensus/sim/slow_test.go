@@ -102,7 +102,7 @@ func TestSlowElectionIsNotInterruptedByAnother(t *testing.T) {
 
 // Two surviving voters out of five keep polling each other for support. Slow responses must not
 // increase the request rate.
-func TestSlowVoterIsNotFloodedWithPreElectionPolls(t *testing.T) {
+func TestCandidatesDoNotFloodSlowNetwork(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5}, func(c *cluster) {
 		c.setConditions(conditions{roundTrip: 600 * ms})
@@ -224,7 +224,7 @@ func TestPeersDoNotFloodStartingNodeWithConnections(t *testing.T) {
 
 // An earlier slow period must not delay replacing a leader whose disk hangs, even if there has been
 // no fast write since to show that the period is over.
-func TestEarlierSlownessDoesNotDelayDetectingHungDisk(t *testing.T) {
+func TestHungDiskIsDetectedQuicklyAfterSlowPeriod(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		c.setDiskLatency(2*time.Second, c.initialMembers()...)
@@ -509,7 +509,7 @@ func TestFollowerCatchesUpOverSlowLink(t *testing.T) {
 
 				installed := strings.Contains(c.logs.String(), "Installed remote snapshot")
 				if want := kind == "snapshot"; installed != want {
-					c.t.Errorf("follower caught up from a snapshot = %v, want %v", installed, want)
+					c.t.Errorf("lagging follower: installed a snapshot = %v, want %v", installed, want)
 				}
 				if sent > missing*12/10 {
 					c.t.Errorf("sent %d bytes to replicate %d bytes of data, want at most 20%% overhead", sent, missing)

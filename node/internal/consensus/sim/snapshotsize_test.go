@@ -25,7 +25,7 @@ func TestSnapshotThresholdScalesWithStateSize(t *testing.T) {
 		}
 		time.Sleep(2 * c.hosts[node].config.SnapshotInterval)
 		if got := c.node(node).Status().Snapshot.Index; got != 0 {
-			c.t.Fatalf("snapshot index = %d after 8,200 small entries with 8 MiB of data, want no snapshot", got)
+			c.t.Fatalf("the node took a snapshot at index %d, want none while its log is small compared to its 8 MiB state", got)
 		}
 
 		for i := range largeKeys {

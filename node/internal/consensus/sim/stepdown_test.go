@@ -70,7 +70,7 @@ func TestLeaderStepsAsideIfItCannotReplicate(t *testing.T) {
 			c.checkStable()
 			const message = "leader cannot commit; suspending heartbeats so that another node can become leader"
 			if got := len(c.logged(message)); got != 1 {
-				c.t.Errorf("%s logged stepping aside %d times, want once", nodeName(old), got)
+				c.t.Errorf("%s logged %d messages about giving up leadership, want 1", nodeName(old), got)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func (c *cluster) depose(old int) (next int) {
 	c.fakeCrash(old)
 	c.mustWrite(failoverLimit, "without the old leader")
 	if !c.node(old).Group.Report().Primary {
-		c.t.Fatal("test setup: the old leader already knows that it was deposed, want it unaware")
+		c.t.Fatal("test setup: the old leader learned too early that it was deposed")
 	}
 	return c.leader()
 }
@@ -112,7 +112,7 @@ func TestDeposedLeaderRerunsTransactionThatReadStaleData(t *testing.T) {
 
 // A deposed leader may still hold a stored result that the cluster replaced after the idempotency
 // window expired.
-func TestDeposedLeaderDoesNotAnswerRetryWithStaleResult(t *testing.T) {
+func TestDeposedLeaderDoesNotReplayStaleResponse(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
 		cfg.IdempotencyWindow = time.Second
@@ -152,7 +152,7 @@ func TestPanicInTransactionOnLeaderReachesCaller(t *testing.T) {
 	simulate(t, options{nodes: 1}, func(c *cluster) {
 		defer func() {
 			if got := recover(); got != "own" {
-				c.t.Errorf("recovered %v, want the callback's panic", got)
+				c.t.Errorf("recover() = %v, want the value that the transaction panicked with", got)
 			}
 		}()
 		_, _ = c.node(0).Update(context.Background(), engine.DedupID{}, nil, func(*txn.Tx) error { panic("own") })
@@ -160,7 +160,7 @@ func TestPanicInTransactionOnLeaderReachesCaller(t *testing.T) {
 }
 
 // An Update that commits on the leader doesn't need a separate confirmation round.
-func TestWriteTransactionOnLeaderSkipsReadIndexRound(t *testing.T) {
+func TestLeaderNeedsNoReadIndexForWriteTransaction(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()

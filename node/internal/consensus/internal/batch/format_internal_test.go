@@ -30,10 +30,10 @@ func TestCommandIsRejectedIfAnyMemberCannotDecodeIt(t *testing.T) {
 
 	for method, err := range map[string]error{"Propose": singleErr, "ProposeAll": batchErr} {
 		if !errors.Is(err, errUnreadable) {
-			t.Errorf("%s with a command that a member cannot decode: error = %v, want the error from CheckFormat", method, err)
+			t.Errorf("%s returned %v for an unsupported command, want the error from CheckFormat", method, err)
 		}
 		if !errors.Is(err, outcome.ErrNotApplied) {
-			t.Errorf("%s with a command that a member cannot decode: error = %v, want ErrNotApplied", method, err)
+			t.Errorf("%s returned %v for an unsupported command, want ErrNotApplied", method, err)
 		}
 	}
 	if len(p.queue) > 0 {

@@ -35,7 +35,7 @@ func TestBatchedProposalsRespectSizeAndCountLimits(t *testing.T) {
 					t.Fatalf("ran out of proposals after %d entries, want %d entries", i, len(tc.wantEntries))
 				}
 				if batch, overflow = p.gather(batch); len(batch) != want {
-					t.Errorf("entry %d has %d proposals, want %d", i, len(batch), want)
+					t.Errorf("log entry %d contains %d proposals, want %d", i, len(batch), want)
 				}
 			}
 
@@ -47,7 +47,7 @@ func TestBatchedProposalsRespectSizeAndCountLimits(t *testing.T) {
 }
 
 // The clock restarts at the first entry of each term.
-func TestLeadersElapsedTimeRestartsAtZeroEachTerm(t *testing.T) {
+func TestLeaderMeasuresTimeFromFirstEntryOfEachTerm(t *testing.T) {
 	t.Parallel()
 	var c termClock
 	base := time.Now()

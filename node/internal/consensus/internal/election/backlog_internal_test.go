@@ -21,7 +21,7 @@ func TestBriefDelayInApplyingEntriesDoesNotCountAsLag(t *testing.T) {
 			}
 
 			if got := m.lagging.Load(); got != tc.want {
-				t.Errorf("state machine reported as lagging = %v, want %v", got, tc.want)
+				t.Errorf("state machine: lagging = %v, want %v", got, tc.want)
 			}
 		})
 	}

@@ -153,7 +153,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 
 // Voters that don't support the election are ignored, both when counting the majority and when
 // comparing ranks.
-func TestVoterCampaignsOnlyIfItIsBestOfAMajority(t *testing.T) {
+func TestOnlyBestVoterWithMajoritySupportMayCampaign(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
 	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
@@ -275,7 +275,7 @@ func TestVoterBacksBetterCandidateAfterSplitVote(t *testing.T) {
 			check := func(when string, voter Rank, want bool) {
 				t.Helper()
 				if got := !e.prefersOtherCandidate(voter); got != want {
-					t.Errorf("%s: voter supports candidate %s = %t, want %t (it heard from %s first)", when, voter.ID, got, want, order[0].ID)
+					t.Errorf("%s: voter's support for candidate %s = %t, want %t (%s asked first)", when, voter.ID, got, want, order[0].ID)
 				}
 			}
 

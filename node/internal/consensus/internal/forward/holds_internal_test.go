@@ -54,7 +54,7 @@ func TestRangeLockBlocksOnlyWritesToItsKeys(t *testing.T) {
 			f.holdPrefix("p/")
 
 			if got, want := f.IsHeld(tc.write), tc.want > 0; got != want {
-				t.Errorf("%s: write is blocked by the range lock = %t, want %t", name, got, want)
+				t.Errorf("%s: write during a range lock: blocked = %t, want %t", name, got, want)
 			}
 			if got := f.timeWrite(tc.write, 0); got != tc.want {
 				t.Errorf("%s: write was delayed by %v, want %v", name, got, tc.want)
@@ -77,7 +77,7 @@ func TestTransactionReleasesItsRangeLockOnCommit(t *testing.T) {
 			t.Errorf("a transaction that owns a range lock waited %v for another transaction's lock, want no wait", got)
 		}
 		if got := <-held; got != 20*time.Millisecond {
-			t.Errorf("a write to a locked range waited %v, want 20ms (until the lock's owner commits)", got)
+			t.Errorf("a write to a locked range waited %v, want 20ms (until the lock is released)", got)
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestRangeLockWaitsForInFlightWrites(t *testing.T) {
 
 		start := time.Now()
 		if resp := f.holdPrefix("p/"); !resp.HasHold {
-			t.Error("the granted lock does not block other writes (HasHold = false), want it to")
+			t.Error("HasHold = false after the range lock was granted, want true")
 		}
 		if got := time.Since(start); got != commit {
 			t.Errorf("lock was granted after %v, want %v (when the in-flight write commits)", got, commit)
@@ -160,7 +160,7 @@ func TestRequestsForRangeLocksBackOffExponentially(t *testing.T) {
 		}
 
 		if string(got) != tc.want {
-			t.Errorf("transaction taking %v (locks granted: %t): attempts = %s, want %s (H marks a request for a range lock)",
+			t.Errorf("a %v transaction (locks granted: %t) made attempts %s, want %s (H is an attempt that requests a range lock)",
 				tc.elapsed, tc.granted, got, tc.want)
 		}
 	}

@@ -237,7 +237,7 @@ func TestHandshakeRejectsWrongClusterOrRecipient(t *testing.T) {
 	}
 }
 
-func TestEncodedMemberAddressRoundTrips(t *testing.T) {
+func TestMemberAddressCanBeEncodedAndParsed(t *testing.T) {
 	t.Parallel()
 	for _, s := range []membership.Server{
 		{ID: "m1", Attributes: membership.Attributes{Name: "a", Raft: "a:1", HTTP: "a:2", Health: "a:3"}},

@@ -316,7 +316,7 @@ func (w *world) countVotes(m *machine) {
 	w.leaders[key] = d
 	for i, e := range w.committed[d.cluster] {
 		if i >= len(d.log) || d.log[i].term != e.term || d.log[i].write != e.write {
-			w.fail("leader is missing committed entries: %s (%s) differs at index %d", m.name, d.id, i+1)
+			w.fail("leader is missing committed entries: the log of %s (%s) differs at index %d", m.name, d.id, i+1)
 			break
 		}
 	}
@@ -408,7 +408,7 @@ func (w *world) replicate(m *machine, to membership.Server) {
 func (w *world) bootstrap(m *machine, members membership.Configuration) {
 	for cluster, acked := range w.acked {
 		if acked > 0 {
-			w.fail("second cluster bootstrapped: by %s, although %s already has acknowledged writes", m.name, cluster)
+			w.fail("second cluster bootstrapped: %s created it even though %s had already acknowledged writes", m.name, cluster)
 		}
 	}
 

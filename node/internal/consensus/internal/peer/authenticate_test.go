@@ -135,14 +135,14 @@ func TestClusterSecretIsSentOnlyToNewNodes(t *testing.T) {
 			t.Errorf("handshake error = %v, want %v", err, want)
 		}
 		if gotKey, wantKey := a.Node.Identity().KeyFor("c") != "", want == nil; gotKey != wantKey {
-			t.Errorf("listening node received the cluster key = %v, want %v", gotKey, wantKey)
+			t.Errorf("cluster key: received by the server = %v, want %v", gotKey, wantKey)
 		}
 	}
 }
 
 // A caller that knows the key may be a former member, so a node should only accept incarnation
 // hints if it asked for the key. The hints include one for the caller itself.
-func TestOnlyNewNodesAcceptUnverifiedRestartHistories(t *testing.T) {
+func TestOnlyNewNodesTrustUnverifiedReportsOfRestarts(t *testing.T) {
 	t.Parallel()
 	for _, isNew := range []bool{true, false} {
 		a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -174,7 +174,7 @@ func TestOnlyNewNodesAcceptUnverifiedRestartHistories(t *testing.T) {
 		_, hasHint := a.Incarnations.Stored.Hints["b"]
 		a.Incarnations.mu.Unlock()
 		if hasHint != isNew {
-			t.Errorf("node stored a peer's unverified restart history = %v, want %v (only a new node should)", hasHint, isNew)
+			t.Errorf("unverified restart history: stored = %v, want %v (only new nodes should store it)", hasHint, isNew)
 		}
 	}
 }

@@ -97,7 +97,7 @@ func TestRemovingMemberClosesItsConnections(t *testing.T) {
 
 // A removed node is allowed to open an RPC connection, but must not be able to switch it to another
 // stream kind.
-func TestRemovedNodeCannotRepurposeItsRPCConnection(t *testing.T) {
+func TestRemovedNodeCannotSwitchConnectionType(t *testing.T) {
 	t.Parallel()
 	a, b := openPortPair(t)
 	a.Node.(*fakeNode).remove("b")
@@ -146,6 +146,6 @@ func TestIdlePeerConnectionsAreReused(t *testing.T) {
 	defer accepted.Close()
 
 	if !a.HasRaftStreamsFrom(Process{"b", "2"}) {
-		t.Error("a pooled connection that raft reused is not tracked as a Raft connection")
+		t.Error("HasRaftStreamsFrom = false after the peer reused an idle connection for Raft, want true")
 	}
 }

@@ -127,7 +127,7 @@ func TestOutdatedDataDirIsDetectedAfterManyRestarts(t *testing.T) {
 
 	newest.start(manyStarts)
 	if err := peer.record("m", "name", newest.history(), true); !errors.Is(err, errHistoryChanged) {
-		t.Errorf("recording a restart history that omits the peer's last known start: error = %v, want %v", err, errHistoryChanged)
+		t.Errorf("recording a peer's incomplete restart history returned %v, want %v", err, errHistoryChanged)
 	}
 	peer.checkHandshake(nil, "the up-to-date directory after many starts", newest)
 }
@@ -162,7 +162,7 @@ func TestGapInRestartHistoryDoesNotHideOutdatedDataDir(t *testing.T) {
 
 // A newly joined node must not store an incarnation that contradicts a hint, even after both nodes
 // have restarted.
-func TestNewNodePersistsItsPeersRestartHistories(t *testing.T) {
+func TestNewNodeSavesRestartHistoryOfEachPeer(t *testing.T) {
 	t.Parallel()
 	joined := newTestDir(t)
 	newest := newTestDir(t)

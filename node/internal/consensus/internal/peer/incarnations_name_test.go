@@ -20,6 +20,6 @@ func TestNodeRemembersNameOfRemovedMember(t *testing.T) {
 	}
 
 	if !s.KnowsName("n3") {
-		t.Error("the node forgot the name n3 when that member was recorded again without a name")
+		t.Error("an update with an empty name erased the member's stored name, want n3 to be kept")
 	}
 }

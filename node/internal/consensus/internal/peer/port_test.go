@@ -123,7 +123,7 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 
 // A liveness connection should report the acceptor's incarnation, carry no data, and close when the
 // port does.
-func TestClosingRaftPortDisconnectsMonitoringPeers(t *testing.T) {
+func TestPeersAreDisconnectedWhenRaftPortCloses(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -138,7 +138,7 @@ func TestClosingRaftPortDisconnectsMonitoringPeers(t *testing.T) {
 	}
 	defer c.Close()
 	if got, want := c.Reply.Incarnation, "incarnation of a"; got != want {
-		t.Errorf("listening node's incarnation ID in the handshake reply = %q, want %q", got, want)
+		t.Errorf("the handshake reply identifies the server process as %q, want %q", got, want)
 	}
 
 	if err := a.Close(); err != nil {
@@ -261,7 +261,7 @@ func TestCancellingContextAbortsConnect(t *testing.T) {
 
 // Only a few pending handshakes per address should be given the longer timeout, and one address
 // must not use up another's allowance.
-func TestEachIPAddressIsAllowedOnlyAFewSlowHandshakes(t *testing.T) {
+func TestSlowHandshakesAreLimitedPerAddress(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	stranger := netip.MustParseAddr("192.0.2.1")
@@ -279,6 +279,6 @@ func TestEachIPAddressIsAllowedOnlyAFewSlowHandshakes(t *testing.T) {
 
 	done()
 	if stepTimeout, _ := p.beginHandshake(stranger); stepTimeout != p.StallTimeout() {
-		t.Errorf("timeout after one of the address's pending handshakes finished = %v, want %v", stepTimeout, p.StallTimeout())
+		t.Errorf("timeout for an address that is back under its handshake limit = %v, want %v", stepTimeout, p.StallTimeout())
 	}
 }

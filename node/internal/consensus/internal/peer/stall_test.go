@@ -10,7 +10,7 @@ import (
 // If a response arrives just before the port closes a stalled connection, raft pools the connection
 // and may use it for a vote much later. That request did not stall, so it must fail with an error
 // that allows a retry.
-func TestReusingStalledConnectionReturnsErrClosed(t *testing.T) {
+func TestStalledConnectionCannotBeReused(t *testing.T) {
 	t.Parallel()
 	a := openPort(t, "a", "1")
 	b := openPort(t, "b", "1", func(c *Config) { c.Timeout = time.Hour }) // we call tick manually

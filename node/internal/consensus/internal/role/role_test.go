@@ -6,7 +6,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 )
 
-func TestCatchUpProgressCountsEntriesAndSnapshotBytes(t *testing.T) {
+func TestCatchUpPercentIncludesEntriesAndSnapshot(t *testing.T) {
 	t.Parallel()
 	snapshot := func(index uint64, got int64) *transport.IncomingSnapshot {
 		a := &transport.IncomingSnapshot{Index: index, Size: 1000}

@@ -167,7 +167,7 @@ func (f *follower) wantKeys(want map[string]bool) {
 	f.t.Helper()
 	for key, want := range want {
 		if _, found, _, _ := f.fsm.Get([]byte(key)); found != want {
-			f.t.Errorf("follower has key %q = %v, want %v", key, found, want)
+			f.t.Errorf("key %q on the follower: found = %v, want %v", key, found, want)
 		}
 	}
 }

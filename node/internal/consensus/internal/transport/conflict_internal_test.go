@@ -10,7 +10,7 @@ import (
 // A freshly started node must detect a diverged history from a leader's message, with no false
 // positives. See newTestState for the contents of its log. In most cases its snapshot ends at index
 // 6, term 5.
-func TestFollowerDetectsThatLeadersHistoryHasDiverged(t *testing.T) {
+func TestFollowerDetectsLeaderWithDivergedLog(t *testing.T) {
 	t.Parallel()
 	appendReq := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
 		req := &raft.AppendEntriesRequest{

@@ -130,7 +130,7 @@ func TestResentSnapshotDoesNotRollBackState(t *testing.T) {
 
 // A follower installs a snapshot and then receives entries that are never committed. It must let
 // the next leader overwrite them.
-func TestNewLeaderOverwritesUncommittedEntriesPastSnapshot(t *testing.T) {
+func TestUncommittedEntriesAfterSnapshotCanBeOverwritten(t *testing.T) {
 	t.Parallel()
 	for name, entries := range map[string][]*raft.Log{
 		"from the end of the snapshot": {entry(11, 3, "kept")},
@@ -191,7 +191,7 @@ func TestInstallingSnapshotDiscardsConflictingLog(t *testing.T) {
 
 // A follower has acknowledged entries but doesn't yet know that they are committed. A snapshot that
 // covers only some of them must not discard the rest, even if they are still being written.
-func TestRedundantSnapshotDoesNotEraseFollowersLog(t *testing.T) {
+func TestFollowerKeepsItsLogAfterRedundantSnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1)
@@ -217,7 +217,7 @@ func TestRedundantSnapshotDoesNotEraseFollowersLog(t *testing.T) {
 
 // When raft's own timer fires, the node becomes a candidate without changing its term. A redundant
 // snapshot must not discard its log in that state either.
-func TestRedundantSnapshotDoesNotEraseCandidatesLog(t *testing.T) {
+func TestCandidateKeepsItsLogAfterRedundantSnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
 	f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"), entry(5, 2, "five"))

@@ -155,10 +155,10 @@ func TestWarningsAboutRejectedRPCsAreRateLimited(t *testing.T) {
 	}
 	fields := lines.All()[0].ContextMap()
 	if got := fields["from"]; got != "c" {
-		t.Errorf("sender in the warning about a rejected RPC = %v, want c", got)
+		t.Errorf("the rejected RPC was logged with sender %v, want sender c", got)
 	}
 	if got := fields["term"]; got != uint64(0) {
-		t.Errorf("term in the warning about a rejected RPC = %v, want 0", got)
+		t.Errorf("the rejected RPC was logged with term %v, want term 0", got)
 	}
 	if fields["error"] == nil {
 		t.Errorf("log line has no error field: %v", fields)
