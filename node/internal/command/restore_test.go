@@ -81,7 +81,7 @@ func (n singleNode) start(t *testing.T, extraFlags ...string) {
 	})
 }
 
-func TestRestoreReplacesOldClusterUnlessCopyFlagIsSet(t *testing.T) {
+func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 	t.Parallel()
 	original := newSingleNode(t)
 	original.start(t)
@@ -130,7 +130,7 @@ func TestRestoreReplacesOldClusterUnlessCopyFlagIsSet(t *testing.T) {
 			}
 			for what, text := range map[string]string{"ID": info.Cluster, "key": info.Lineage[0].Key} {
 				if got, want := bytes.Contains(identity, []byte(text)), !tt.asCopy; got != want {
-					t.Errorf("restored node.json: presence of the original cluster's %s = %t, want %t", what, got, want)
+					t.Errorf("the restored node.json contains the original cluster's %s: got %t, want %t", what, got, want)
 				}
 			}
 		})

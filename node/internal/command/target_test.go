@@ -8,7 +8,7 @@ import (
 )
 
 // Without --at, a command either finds a dengine-up node or suggests a value for the flag.
-func TestFindNodePicksOrSuggestsLocalNode(t *testing.T) {
+func TestCommandsLookForLocalNodeIfNoneIsSpecified(t *testing.T) {
 	fakeHealthPort := func(id string, ready bool) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintf(w, `{"id":%q,"ready":%t,"data_dir":"/up/%s"}`, id, ready, id)

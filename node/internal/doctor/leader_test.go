@@ -31,7 +31,7 @@ func membersAt(t *testing.T, addr string) (m healthcheck.Membership, err error) 
 	return m, err
 }
 
-func TestMembershipComesFromLeaderIfReachable(t *testing.T) {
+func TestDoctorPrefersMemberListFromLeader(t *testing.T) {
 	t.Parallel()
 	leader := fakeHealthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Leader: healthcheck.Member{ID: "n1"}}

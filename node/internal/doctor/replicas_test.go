@@ -27,7 +27,7 @@ func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (c
 
 		for _, name := range healthy {
 			if len(check.Findings) > 0 && strings.HasPrefix(check.Findings[0].Problem, "the state on "+name) {
-				t.Fatalf("doctor reported %q, want no problem reported for healthy node %s", check.Findings[0].Problem, name)
+				t.Fatalf("doctor reported %q, but node %s is healthy", check.Findings[0].Problem, name)
 			}
 		}
 		if !strings.HasPrefix(check.Summary, "3 of 3") {
@@ -62,7 +62,7 @@ func TestDivergentReplicaIsReported(t *testing.T) {
 
 	stop := keepWriting(t, c.Nodes[0])
 	if check := compareReplicas(t, c, "n1", "n2", "n3"); len(check.Findings) > 0 {
-		t.Errorf("doctor reported %+v for identical replicas while writes were running, want no problems", check.Findings)
+		t.Errorf("doctor reported %+v, want no problems because all replicas apply the same writes", check.Findings)
 	}
 	stop()
 

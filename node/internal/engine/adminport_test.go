@@ -53,7 +53,7 @@ func TestHealthPortIsReadOnly(t *testing.T) {
 	for _, method := range []string{"POST", "DELETE", "PUT"} {
 		for _, path := range []string{"/members", "/members/n1"} {
 			if resp := c.Do(method, c.Health(0, path), `{"id":"n1"}`); resp.Status != 405 && resp.Status != 404 {
-				t.Errorf("%s %s on the health port: got %+v, want 404 or 405", method, path, resp)
+				t.Errorf("%s %s on the health port: response = %+v, want one with status 404 or 405", method, path, resp)
 			}
 		}
 	}

@@ -87,13 +87,13 @@ func TestMultiKeyReadsRespectConsistencyLevel(t *testing.T) {
 			desc := fmt.Sprintf("read without a majority (query %q, header %q)", tc.query, tc.header)
 			wantStatus(t, desc, resp, tc.status, tc.code)
 			if got, want := resp.Header.Get("Retry-After") != "", tc.status == 503; got != want {
-				t.Errorf("%s: presence of the Retry-After header = %t, want %t", desc, got, want)
+				t.Errorf("%s: response has a Retry-After header = %t, want %t", desc, got, want)
 			}
 		}
 	}
 }
 
-func TestNodeCanForbidWeakerConsistencyForMultiKeyReads(t *testing.T) {
+func TestMinimumConsistencyLevelAppliesToMultiKeyReads(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.WeakerReads = false })
 	for _, read := range multiKeyReads {
@@ -102,7 +102,7 @@ func TestNodeCanForbidWeakerConsistencyForMultiKeyReads(t *testing.T) {
 	}
 }
 
-func TestNodeCanForbidWeakerConsistencyForReads(t *testing.T) {
+func TestReadsBelowMinimumConsistencyLevelAreRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadLevel, cfg.WeakerReads = engine.Lease, false })
 	c.Put(0, "a", "v")

@@ -103,7 +103,7 @@ func TestLateDuplicateDoesNotUndoNewerWrites(t *testing.T) {
 		t.Errorf("value after the late retries = %q, want %q", v.Value, want)
 	}
 	if want := first.Writes + overwrites; v.Writes != want {
-		t.Errorf("key's write count after the late retries = %d, want %d", v.Writes, want)
+		t.Errorf("after the late retries, the key has been written %d times, want %d", v.Writes, want)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestResubmittedTransactionIsDeduplicated(t *testing.T) {
 			t.Fatalf("attempt %d: %v", i+1, err)
 		}
 		if want := i == 1; res.Replayed != want {
-			t.Errorf("attempt %d: whether the stored response was replayed: got %t, want %t", i+1, res.Replayed, want)
+			t.Errorf("attempt %d: treated as a retry = %t, want %t", i+1, res.Replayed, want)
 		}
 	}
 }

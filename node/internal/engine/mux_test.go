@@ -120,7 +120,7 @@ func TestWritesInSessionCanShareMultiplexedConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, resp := c.readMuxResponse(r); resp.Status != protocol.StatusDeclined {
-		t.Errorf("upgrade request on an already multiplexed connection: got %+v, want status %d", resp, protocol.StatusDeclined)
+		t.Errorf("upgrading the same connection twice: response = %+v, want one with status %d", resp, protocol.StatusDeclined)
 	}
 
 	follower := c.Others(leader)[0]
@@ -155,7 +155,7 @@ func TestShutdownDrainsMultiplexedConnections(t *testing.T) {
 	}
 	// Wait for one response, so that we know the rest have arrived or are in flight.
 	if id, resp := c.readMuxResponse(r); resp.Status != 200 {
-		t.Fatalf("response to write %d: got %+v, want 200", id, resp)
+		t.Fatalf("response to write %d = %+v, want one with status 200", id, resp)
 	}
 
 	start := time.Now()

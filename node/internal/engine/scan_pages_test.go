@@ -7,7 +7,7 @@ import (
 )
 
 // A page must never be older than the previous one, even if they come from different nodes.
-func TestNextScanPageIsNeverStalerOnAnotherNode(t *testing.T) {
+func TestScanNeverSeesOlderDataAfterSwitchingNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3)
 	for i := range 30 {
@@ -23,7 +23,7 @@ func TestNextScanPageIsNeverStalerOnAnotherNode(t *testing.T) {
 				t.Fatalf("second page on %s has %d items, want 1", id, len(p.Items))
 			}
 			if got := p.Items[0].Value; got != value {
-				t.Fatalf("second page on %s is stale: s/b = %s, want %s", id, got, value)
+				t.Fatalf("second page on %s is stale: key s/b has value %s, want %s", id, got, value)
 			}
 			if p.Cursor != "" {
 				t.Fatalf("second page on %s has cursor %q, want none", id, p.Cursor)

@@ -57,7 +57,7 @@ func TestLargeReadsAreAtomic(t *testing.T) {
 	keys = append(keys, []byte("z"))
 	check := func(desc string, a, b []byte) {
 		if x, y := atoi(a), atoi(b); x < y || y < x-1 {
-			t.Errorf("%s was not atomic: got a=%d and z=%d, want z to be a or a-1", desc, x, y)
+			t.Errorf("%s was not atomic: first counter = %d and last = %d, want the last to be equal or one behind", desc, x, y)
 		}
 	}
 

@@ -62,7 +62,7 @@ func TestLeaderlessNodeDropsWriteWhenClientDisconnects(t *testing.T) {
 
 // Queued writes on a mux must be dropped if the balancer closes it first. We delay the mux by
 // pipelining its upgrade request behind a long poll.
-func TestClosingMultiplexedConnectionDropsQueuedWrites(t *testing.T) {
+func TestQueuedWritesAreDroppedIfMultiplexedConnectionCloses(t *testing.T) {
 	t.Parallel()
 	node := clustertest.StartSingleWithClient(t)
 	node.Write("watched", "x")
@@ -82,6 +82,6 @@ func TestClosingMultiplexedConnectionDropsQueuedWrites(t *testing.T) {
 
 	harness.Until(t, "the multiplexed connection to close", func() bool { return node.API.Server().Stats().Open == 0 })
 	if status := node.Do("GET", "/kv/a", "").Status; status != http.StatusNotFound {
-		t.Errorf("GET of the key whose write should have been dropped: status = %d, want 404", status)
+		t.Errorf("the abandoned write was not dropped: GET of its key returned status %d, want 404", status)
 	}
 }

@@ -27,7 +27,7 @@ func parseChanges(t *testing.T, resp harness.Response) (text, since string) {
 	}
 	decodeOK(t, resp, &page)
 	if page.Since == "" {
-		t.Fatalf("body = %s, want a non-empty since field", resp.Body)
+		t.Fatalf("body = %s, want a non-empty \"since\" field", resp.Body)
 	}
 
 	var words []string
@@ -44,7 +44,7 @@ func parseChanges(t *testing.T, resp harness.Response) (text, since string) {
 	return strings.Join(words, " "), page.Since
 }
 
-func TestSinceParameterListsOnlyChangedKeys(t *testing.T) {
+func TestClientCanListKeysChangedSinceItsLastRequest(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	since := ""

@@ -71,7 +71,7 @@ func TestInvalidDedupHeadersAreRejected(t *testing.T) {
 
 // Two clones of a process can send identical writes with the same number in a series. Replaying the
 // first clone's response to the second would silently lose the second write.
-func TestCloneOfClientDoesNotGetResponseMeantForOriginal(t *testing.T) {
+func TestWriteFromClonedClientIsNotMistakenForRetry(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 

@@ -83,7 +83,7 @@ func TestLongPollIgnoresUnrelatedWrites(t *testing.T) {
 	}
 }
 
-func TestTimeoutClientDisconnectOrShutdownEndsLongPoll(t *testing.T) {
+func TestLongPollEndsOnTimeoutOrDisconnectOrShutdown(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
 	c.Write("a", "v")
@@ -133,7 +133,7 @@ func TestLongPollRespectsTokenPermissions(t *testing.T) {
 	c.Do("PUT", "/kv/shop0", "v", all)
 	c.Do("DELETE", "/kv/shop0", "", all)
 	if got := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag"); got != tag {
-		t.Errorf("ETag after changes outside the prefix = %s, want %s", got, tag)
+		t.Errorf("writes to unrelated keys changed the scan's ETag to %s, want %s", got, tag)
 	}
 	wantStatus(t, "long poll outside the token's prefix", c.Do("GET", "/kv?prefix=sho&wait=25s", "", shop), 403)
 

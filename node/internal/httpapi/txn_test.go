@@ -109,7 +109,7 @@ func TestErrorsSuggestAFix(t *testing.T) {
 		{"DELETE", "/kv/dir/?recurse=true", "", "delete_prefix"},
 	} {
 		if got := c.Do(tt.method, tt.path, tt.body).Body; !strings.Contains(got, tt.want) {
-			t.Errorf("%s %s %s = %s, want it to contain %q", tt.method, tt.path, tt.body, got, tt.want)
+			t.Errorf("%s %s with body %s: response = %s, want it to contain %q", tt.method, tt.path, tt.body, got, tt.want)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func FuzzBatch(f *testing.F) {
 		for i, item := range items {
 			alone, err := r.decodeBatch([]byte(`{"writes":[` + string(want.Writes[i]) + `]}`))
 			if err != nil {
-				t.Fatalf("decoding write %d in a batch by itself: %v", i, err)
+				t.Fatalf("decoding a batch that contains only write %d: %v", i, err)
 			}
 			if (item.invalid == nil) != (alone[0].invalid == nil) {
 				t.Errorf("write %d: error = %v, want %v", i, item.invalid, alone[0].invalid)

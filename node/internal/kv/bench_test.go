@@ -28,7 +28,7 @@ func BenchmarkApply(b *testing.B) {
 				setID(&e.Commands[0], i)
 				dst = m.Apply(uint64(i+2), 1, &e, dst[:0])
 				if dst[0].Status != kv.StatusOK {
-					b.Fatalf("command result = %+v, want StatusOK", dst[0])
+					b.Fatalf("command result = %+v, want one with StatusOK", dst[0])
 				}
 			}
 		})

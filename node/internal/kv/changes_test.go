@@ -119,7 +119,7 @@ func TestClientIsInSyncAfterReadingAllChanges(t *testing.T) {
 	}
 
 	if complete < 1000 {
-		t.Errorf("clients reached the last page %d times, want at least 1000", complete)
+		t.Errorf("clients caught up with the change feed %d times in total, want at least 1000", complete)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestChangeFeedOmitsUnchangedKeys(t *testing.T) {
 	client := newMirror("p/")
 	for i, wantMore := range []bool{true, false} {
 		if _, more, _ := client.read(t, m.Items(), 2); more != wantMore {
-			t.Fatalf("initial listing, page %d: whether more pages follow: got %t, want %t", i+1, more, wantMore)
+			t.Fatalf("page %d of the initial listing: more pages follow = %t, want %t", i+1, more, wantMore)
 		}
 	}
 
@@ -147,7 +147,7 @@ func TestChangeFeedOmitsUnchangedKeys(t *testing.T) {
 	}
 }
 
-func TestChangesFromBeforeLoadedSnapshotCannotBeListed(t *testing.T) {
+func TestChangeHistoryIsNotRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
 	apply(m, put("a", ""), put("b", ""))

@@ -15,7 +15,7 @@ func (f *fixture) expired(id byte) bool {
 }
 
 // The clock only advances when an entry is applied, and uses the time recorded by the leader.
-func TestOnlyTimestampedLogEntriesAdvanceExpiryClock(t *testing.T) {
+func TestSessionExpiryDependsOnlyOnTimestampsInLog(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 
@@ -24,12 +24,12 @@ func TestOnlyTimestampedLogEntriesAdvanceExpiryClock(t *testing.T) {
 		f.m.Advance(f.m.Index()+1, f.term) // raft's internal entries
 	}
 	if f.expired(1) {
-		t.Error("session expired although only Raft's internal entries, which have no timestamp, were applied")
+		t.Error("session expired after log entries that have no timestamp, want it still open")
 	}
 
 	f.apply(put("a", "v"))
 	if !f.expired(1) {
-		t.Error("session did not expire although a log entry's timestamp reached the session's deadline")
+		t.Error("session is still open after a log entry timestamped at its deadline, want it expired")
 	}
 }
 
@@ -49,7 +49,7 @@ func TestExpiryClockContinuesAcrossLeaderChanges(t *testing.T) {
 	}
 
 	if !f.expired(1) {
-		t.Error("session did not expire after three terms that add up to its timeout")
+		t.Error("session is still open although its timeout elapsed over three Raft terms")
 	}
 }
 

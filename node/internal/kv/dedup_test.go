@@ -79,7 +79,7 @@ func (f *fixture) wantResult(c kv.Command, status kv.Status, replayed bool) kv.R
 		f.t.Errorf("%s: status = %s, want %s", name, statusNames[r.Status], statusNames[status])
 	}
 	if r.Replayed != replayed {
-		f.t.Errorf("%s: whether a stored result was replayed: got %t, want %t", name, r.Replayed, replayed)
+		f.t.Errorf("%s: treated as a retry = %t, want %t", name, r.Replayed, replayed)
 	}
 	return r
 }
@@ -185,10 +185,10 @@ func TestReusedSequenceNumberIsRejected(t *testing.T) {
 			for j, w := range writes {
 				r := f.apply(inSession(w, 1, number))
 				if want := i == j; r.Replayed != want {
-					t.Errorf("write %d reused the sequence number of write %d; treated as a retry: got %t, want %t", j, i, r.Replayed, want)
+					t.Errorf("write %d, sent with the sequence number of write %d: treated as a retry = %t, want %t", j, i, r.Replayed, want)
 				}
 				if got, want := r.Status == kv.StatusSequenceReused, i != j; got != want {
-					t.Errorf("write %d reused the sequence number of write %d; rejected for reuse: got %t, want %t", j, i, got, want)
+					t.Errorf("write %d, sent with the sequence number of write %d: rejected = %t, want %t", j, i, got, want)
 				}
 			}
 		}
@@ -345,7 +345,7 @@ func TestActivityKeepsSessionAlive(t *testing.T) {
 	}
 }
 
-func TestReopeningSessionKeepsItsStoredResponses(t *testing.T) {
+func TestSessionKeepsStoredResponsesIfOpenedTwice(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.wantResult(inSession(put("a", "v"), 1, 1), kv.StatusOK, false)
@@ -390,7 +390,7 @@ func TestIdempotencyKeyExpiresAfterRetentionPeriod(t *testing.T) {
 
 	f.advance(1)
 	if r := f.wantResult(w, kv.StatusOK, false); r.Rev == first.Rev {
-		t.Errorf("after its idempotency key expired, the write returned %+v, want a new revision", r)
+		t.Errorf("after its idempotency key expired, the write returned %+v, want a result with a new revision", r)
 	}
 	f.advance(keyWindow - 1)
 	f.wantResult(w, kv.StatusOK, true) // the second write started a new window
@@ -475,7 +475,7 @@ func TestExpiredIdempotencyKeysMakeRoomForNewOnes(t *testing.T) {
 			want = kv.StatusFull
 		}
 		if r.Status != want {
-			t.Fatalf("command %d (table has space for %d): got %+v, want status %d", i, capacity, r, want)
+			t.Fatalf("write %d to a table with room for %d idempotency keys returned %+v, want a result with status %d", i, capacity, r, want)
 		}
 	}
 }
@@ -538,7 +538,7 @@ func TestSessionRemembersResultAfterIdempotencyKeyExpires(t *testing.T) {
 
 	f.advance(keyWindow)
 	if r := f.wantResult(both, kv.StatusOK, true); r.Index != first.Index {
-		t.Errorf("retry after the idempotency key expired: got %+v, want the index of the first result %+v", r, first)
+		t.Errorf("after the idempotency key expired, the retry returned %+v, want the same Index as in %+v", r, first)
 	}
 	f.wantResult(withIdempotencyKey(put("a", "v"), "id"), kv.StatusOK, false)
 }
@@ -562,7 +562,7 @@ func TestRejectedWriteStaysRejectedWhenRetriedInSession(t *testing.T) {
 
 // A result can be found by idempotency key even if the sequence number is rejected. If the key is
 // unknown, the write is rejected without being executed.
-func TestRetryUsesIdempotencyKeyIfSequenceNumberIsInvalid(t *testing.T) {
+func TestIdempotencyKeyWorksDespiteInvalidSequenceNumber(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	f.apply(inSession(put("c", "v"), 1, kv.Slots+5))
@@ -601,7 +601,7 @@ func TestOnlyClientWithMostIdempotencyKeysIsThrottled(t *testing.T) {
 		for scope, want := range want {
 			newID := id(byte(scope), 100)
 			if got := m.ExceedsShare(&newID); got != want {
-				t.Errorf("%s: whether client %d exceeds its share of idempotency keys: got %v, want %v", when, scope, got, want)
+				t.Errorf("%s: client %d has too many idempotency keys = %v, want %v", when, scope, got, want)
 			}
 		}
 	}

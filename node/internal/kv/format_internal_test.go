@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestEveryCommandTypeHasValidMinimumFormatVersion(t *testing.T) {
+func TestEveryCommandRequiresAKnownFormatVersion(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {

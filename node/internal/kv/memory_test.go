@@ -123,7 +123,7 @@ func TestTakingSnapshotDoesNotCopyKeys(t *testing.T) {
 		i++
 	})
 	if withView > baseline+viewAllocs+pageAllocs {
-		t.Errorf("a write made %v allocations normally and %v after a snapshot, want at most %d more", baseline, withView, viewAllocs+pageAllocs)
+		t.Errorf("allocations per write rose from %v to %v after a snapshot, want an increase of at most %d", baseline, withView, viewAllocs+pageAllocs)
 	}
 	if got := allocsPerWrite(); got > baseline+pageAllocs {
 		t.Errorf("once snapshots stopped, a write made %v allocations, want at most %v", got, baseline+pageAllocs)

@@ -40,7 +40,7 @@ func TestQuotaRejectsOnlyWritesThatAddData(t *testing.T) {
 }
 
 // A retry must never contradict the response to the original write.
-func TestQuotaChangeDoesNotAlterStoredResultsOfWrites(t *testing.T) {
+func TestStoredResultsAreUnaffectedByQuotaChanges(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	withSequence, keyed := inSession(put("a", "v"), 1, 1), withIdempotencyKey(put("b", "v"), "first")
@@ -92,7 +92,7 @@ func TestKeysWithShortTTLMayExceedQuotaByFixedMargin(t *testing.T) {
 
 // Workers can still drain a queue after the quota is lowered, but the space that they free cannot
 // be reused.
-func TestSmallKeysWithShortTTLStillFitAfterQuotaIsLowered(t *testing.T) {
+func TestLocksCanBeTakenEvenIfDataFarExceedsQuota(t *testing.T) {
 	f := newFixture(t)
 	job := strings.Repeat("v", 2*reserve)
 	f.apply(put("job/1", job))

@@ -56,7 +56,7 @@ func TestScan(t *testing.T) {
 				t.Errorf("first key of the next page = %q, want %q", next, c.next)
 			}
 			if want := c.next != ""; more != want {
-				t.Errorf("whether the scan has more pages: got %t, want %t", more, want)
+				t.Errorf("scan has more pages = %t, want %t", more, want)
 			}
 		})
 	}

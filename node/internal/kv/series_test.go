@@ -20,7 +20,7 @@ func (f *fixture) wantRecords(want int) {
 	}
 }
 
-func TestNumberedIdempotencyKeysShareOneRecord(t *testing.T) {
+func TestSeriesOfIdempotencyKeysIsStoredAsOneRecord(t *testing.T) {
 	f := newFixture(t)
 	for n := 1; n <= 25*maxKeys; n++ {
 		w := inSeries(put("k", fmt.Sprint(n)), "a", n)
@@ -30,7 +30,7 @@ func TestNumberedIdempotencyKeysShareOneRecord(t *testing.T) {
 	f.wantRecords(1)
 }
 
-func TestNumberedIdempotencyKeyIsRejectedAfterHigherOne(t *testing.T) {
+func TestOlderIdempotencyKeysInASeriesAreRejected(t *testing.T) {
 	f := newFixture(t)
 	f.open(1)
 	executed := inSeries(put("k", "executed"), "a", 8)
@@ -58,7 +58,7 @@ func TestNumberedIdempotencyKeyIsRejectedAfterHigherOne(t *testing.T) {
 	f.wantResult(fromOtherClient, kv.StatusOK, false)
 }
 
-func TestFullIdempotencyTableAcceptsNextNumberedKey(t *testing.T) {
+func TestSeriesOfIdempotencyKeysCanContinueWhenTableIsFull(t *testing.T) {
 	f := newFixture(t)
 	f.wantResult(inSeries(put("k", "1"), "a", 1), kv.StatusOK, false)
 	for i := range maxKeys - 1 {
@@ -69,10 +69,10 @@ func TestFullIdempotencyTableAcceptsNextNumberedKey(t *testing.T) {
 	next := inSeries(optimistic("short"), "a", 2)
 	first := inSeries(put("k", "1"), "b", 1)
 	if f.m.ExceedsShare(&next.ID) {
-		t.Error("with the idempotency table full, the next key in an existing numbered series was throttled, want it allowed")
+		t.Error("the full idempotency table throttled an existing series of keys, want it allowed")
 	}
 	if !f.m.ExceedsShare(&first.ID) {
-		t.Error("with the idempotency table full, the first key in a new numbered series was allowed, want it throttled")
+		t.Error("the full idempotency table allowed a new series of keys, want it throttled")
 	}
 
 	f.wantResult(first, kv.StatusFull, false)
@@ -81,7 +81,7 @@ func TestFullIdempotencyTableAcceptsNextNumberedKey(t *testing.T) {
 	f.wantResult(next, kv.StatusOK, true)
 }
 
-func TestRetryWithNumberedIdempotencyKeyGetsSameQuotaError(t *testing.T) {
+func TestQuotaErrorIsRememberedForIdempotencyKeyInASeries(t *testing.T) {
 	f := newFixture(t)
 	f.wantResult(withIdempotencyKey(put("other", "v"), "before"), kv.StatusOK, false)
 	f.apply(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1}})
@@ -95,7 +95,7 @@ func TestRetryWithNumberedIdempotencyKeyGetsSameQuotaError(t *testing.T) {
 	f.wantRecords(2)
 }
 
-func TestNumberedIdempotencyKeysStillWorkAfterRestore(t *testing.T) {
+func TestSeriesOfIdempotencyKeysSurvivesRestore(t *testing.T) {
 	f := newFixture(t)
 	inBackup := inSeries(put("k", "1"), "a", 1)
 	f.wantResult(inBackup, kv.StatusOK, false)

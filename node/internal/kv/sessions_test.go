@@ -39,7 +39,7 @@ func TestSessionsMatchReferenceModel(t *testing.T) {
 			results[id] = got
 		}
 		if got != want {
-			t.Fatalf("step %d: sequence number %d (highest in slot: %d): result = %+v, want %+v", step, seq, newest[id], got, want)
+			t.Fatalf("step %d: the write with sequence number %d (latest accepted in its slot is %d) returned %+v, want %+v", step, seq, newest[id], got, want)
 		}
 
 		switch rnd.IntN(60) {
@@ -198,7 +198,7 @@ func TestStoredResponsesAreFreedOnceDelivered(t *testing.T) {
 	deliver(2, 900) // a stale report must not free a newer response in the same slot
 	f.wantResult(large(3), kv.StatusFull, false)
 	if fill := f.m.FillRatios(); fill.Responses != 1 {
-		t.Errorf("deduplication table fill ratios = %+v, want Responses to be 1 (full)", fill)
+		t.Errorf("deduplication table usage = %+v, want the Responses field to be 1 (full)", fill)
 	}
 
 	deliver(1)

@@ -44,11 +44,11 @@ func (p *page) checkInvariants(t *testing.T, isRoot bool, from, to string) (dept
 		commonLen++
 	}
 	if p.prefixLen > commonLen {
-		t.Fatalf("page [%q, %q): prefixLen = %d, want at most %d", from, to, p.prefixLen, commonLen)
+		t.Fatalf("page [%q, %q) assumes its keys share a %d-byte prefix, want at most %d bytes", from, to, p.prefixLen, commonLen)
 	}
 	for i, r := range p.records {
 		if want := head(r.key(), p.prefixLen); p.heads[i] != want {
-			t.Fatalf("cached comparison bytes of key %q = %x (prefixLen %d), want %x", r.key(), p.heads[i], p.prefixLen, want)
+			t.Fatalf("key %q is abbreviated to %x after skipping its %d-byte prefix, want %x", r.key(), p.heads[i], p.prefixLen, want)
 		}
 	}
 
@@ -124,7 +124,7 @@ func (v version) checkContents(t *testing.T, want map[string]string) {
 		rest := 0
 		v.ascend(keys[i]+"\x00", func(r record) bool { rest++; return true })
 		if rest != len(keys)-i-1 {
-			t.Fatalf("iterating from just after key number %d of %d: got %d keys, want %d", i, len(keys), rest, len(keys)-i-1)
+			t.Fatalf("iteration starting after position %d of %d visited %d keys, want %d", i, len(keys), rest, len(keys)-i-1)
 		}
 	}
 }

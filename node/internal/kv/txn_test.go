@@ -121,7 +121,7 @@ func TestRetriedTxnCommitsOnce(t *testing.T) {
 	f.wantValue("n", "1")
 }
 
-func TestTransactionReportsItsFailedCheckOrItsResults(t *testing.T) {
+func TestTransactionReturnsResultsOrSaysWhichCheckFailed(t *testing.T) {
 	f := newFixture(t)
 	rev := f.apply(put("p/a", "")).Rev
 	c := optimistic("", change(kv.ChangeAdd, "n", "", -7), change(kv.ChangeDeletePrefix, "p/", "", 0))

@@ -97,7 +97,7 @@ func (h *hangingNode) expect(want, path string, headers ...string) {
 
 // No matter where the application hangs, the client must get a response that correctly reports the
 // outcome.
-func TestClientGetsCorrectWriteOutcomeWhenApplicationHangs(t *testing.T) {
+func TestWriteOutcomeIsReportedCorrectlyIfApplicationHangs(t *testing.T) {
 	t.Parallel()
 	h := startHangingNode(t)
 
@@ -110,7 +110,7 @@ func TestClientGetsCorrectWriteOutcomeWhenApplicationHangs(t *testing.T) {
 
 // A route rejects new requests while too many are stuck in its middleware. Middleware that resumes
 // after its request has timed out must not write anything.
-func TestRouteRejectsRequestsWhileTooManyHangInMiddleware(t *testing.T) {
+func TestRouteRejectsNewRequestsWhileTooManyAreStuck(t *testing.T) {
 	t.Parallel()
 	h := startHangingNode(t)
 

@@ -99,7 +99,7 @@ func TestAdminPortRespectsTLSMode(t *testing.T) {
 		c.Do("GET", "/kv/a", "")
 		warnings := fmt.Sprint(c.Node.Status().Warnings)
 		if got, want := strings.Contains(warnings, "since startup: 1); update"), mode == certs.Both; got != want {
-			t.Errorf("tls=%s: whether the node warned about one plaintext connection: got %v, want %v; warnings: %s", mode, got, want, warnings)
+			t.Errorf("tls=%s: node warned about the plaintext connection = %v, want %v; warnings: %s", mode, got, want, warnings)
 		}
 
 		err := admin.NewClient(addr, nil).Members(t.Context(), nil)

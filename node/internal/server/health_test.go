@@ -26,6 +26,6 @@ func TestStateHashIsNotRecomputedForEveryRequest(t *testing.T) {
 	}
 
 	if len(hashes) == requests {
-		t.Errorf("got a different state hash for all %d requests, want some to be cached", requests)
+		t.Errorf("each of the %d requests returned a different state hash, want some hashes to be reused", requests)
 	}
 }

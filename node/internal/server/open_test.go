@@ -102,7 +102,7 @@ func TestWarnsAboutExposedPortsWithoutTLS(t *testing.T) {
 		for source, text := range outputs {
 			warned := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning")
 			if warned != tt.wantWarning {
-				t.Errorf("%+v: whether the %s warns about exposed ports: got %v, want %v:\n%s", tt, source, warned, tt.wantWarning, text)
+				t.Errorf("case %+v: the node's %s warns about exposed ports = %v, want %v:\n%s", tt, source, warned, tt.wantWarning, text)
 			}
 		}
 

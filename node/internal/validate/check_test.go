@@ -25,7 +25,7 @@ func TestWarnsAboutUnreachableListenAddress(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		validate.WarnIfUnreachable(zap.New(core), "raft-listen", c.listen, c.advertised)
 		if warned := logs.Len() > 0; warned != c.unreachable {
-			t.Errorf("listening on %q and advertising %q: whether a warning was logged: got %t, want %t", c.listen, c.advertised, warned, c.unreachable)
+			t.Errorf("listening on %q and advertising %q: warning logged = %t, want %t", c.listen, c.advertised, warned, c.unreachable)
 		}
 	}
 }

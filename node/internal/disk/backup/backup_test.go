@@ -103,7 +103,7 @@ func TestETagsKeepIncreasingAfterRestore(t *testing.T) {
 // The error for an edited backup should tell the user to correct the header, not delete it. Without
 // the header's lineage, the restored cluster would not fence the old nodes and balancers would not
 // switch to it.
-func TestErrorForEditedBackupSaysHowToCorrectHeader(t *testing.T) {
+func TestErrorSaysHowToFixWrongKeyCountInBackup(t *testing.T) {
 	t.Parallel()
 	const edited = `{"dengine_backup":1,"keys":2,"lineage":[{"cluster":"c"}]}` + "\n" + `{"key":"a","value":"1"}`
 	const advice = `set "keys" to 1 in that line`
@@ -136,7 +136,7 @@ func TestNonBackupFileIsNotReportedAsVersionMismatch(t *testing.T) {
 	}
 }
 
-func TestCompressedBackupErrorSuggestsGunzip(t *testing.T) {
+func TestErrorSuggestsGunzipIfBackupIsCompressed(t *testing.T) {
 	_, _, err := backup.ReadState(strings.NewReader("\x1f\x8b\x08\x00"))
 	if err == nil || !strings.Contains(err.Error(), "gunzip") {
 		t.Errorf("ReadState error = %v, want a suggestion to use gunzip", err)

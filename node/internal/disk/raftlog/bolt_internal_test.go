@@ -94,7 +94,7 @@ func TestBoltReservesEnoughDiskSpaceToAppendAndCompact(t *testing.T) {
 
 // A power failure during the first startup can leave raft.db partially written. A new node should
 // recreate the file, but a node that has already joined must treat it as damaged.
-func TestOnlyNewNodeRecreatesHalfWrittenBoltFile(t *testing.T) {
+func TestIncompleteBoltFileIsRecreatedOnlyOnNewNodes(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "raft.db")
 	db, err := bbolt.Open(path, 0o600, boltOptions())

@@ -60,7 +60,7 @@ func TestEndOfLogMarkerPointsToLastEntry(t *testing.T) {
 					t.Fatalf("LastIndex: %v", err)
 				}
 				if end := readEnd(); hi >= last && end.index >= lo {
-					t.Errorf("end-of-log marker = %+v while deleting entries %d to %d, want it moved before those entries first", end, lo, hi)
+					t.Errorf("end-of-log marker was still at %+v when entries %d to %d were deleted, want it moved back first", end, lo, hi)
 				}
 			}}
 

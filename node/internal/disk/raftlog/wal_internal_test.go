@@ -109,7 +109,7 @@ func TestCompactedSegmentsAreEventuallyRemoved(t *testing.T) {
 
 // A walRemover shrinks files one chunk at a time. Once closed, it should stop after the current
 // chunk.
-func TestSegmentRemovalStopsAfterCurrentChunkOnClose(t *testing.T) {
+func TestCloseInterruptsRemovalOfLargeSegment(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	r, err := newWALRemover(dir)

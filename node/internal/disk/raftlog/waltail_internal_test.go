@@ -128,7 +128,7 @@ func TestDeleteRangeErasesTornAppend(t *testing.T) {
 
 // Opening the log must not erase an apparently torn append, since the caller may later find that it
 // is really corruption.
-func TestOpeningLogDoesNotEraseTornAppend(t *testing.T) {
+func TestTornAppendStaysOnDiskWhenLogIsOpened(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{2000, 5000} {
 		dir := t.TempDir()

@@ -151,7 +151,7 @@ func TestFailedDiskWriteStopsNode(t *testing.T) {
 // raft sets the term again when a candidate hears from the leader, but each term should only be
 // written once per process. The term found at startup still needs that one write, since the
 // previous process may have exited before syncing it.
-func TestSettingSameTermTwiceWritesToDiskOnce(t *testing.T) {
+func TestUnchangedTermIsNotWrittenToDiskAgain(t *testing.T) {
 	t.Parallel()
 	writes := 0
 	s := openTestStore(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.BeforeWrite = func() error { writes++; return nil } })
@@ -296,7 +296,7 @@ func TestGetLogBlocksWhileStateMachineIsFarBehind(t *testing.T) {
 			changed.Notify()
 			<-time.After(time.Second) // virtual time
 			if got := read.Load(); got != step.want {
-				t.Errorf("while applying entry %d: last entry read = %d, want %d", step.applying, got, step.want)
+				t.Errorf("with the state machine at entry %d, the log was read up to entry %d, want %d", step.applying, got, step.want)
 			}
 		}
 	})
@@ -320,7 +320,7 @@ func TestEmptyLogRejectsEntriesOlderThanSnapshot(t *testing.T) {
 }
 
 // If a local snapshot finishes after the log has been emptied, raft compacts starting at index 0.
-func TestCompactingEmptyLogDoesNotHang(t *testing.T) {
+func TestCompactionDoesNotHangIfLogIsEmpty(t *testing.T) {
 	t.Parallel()
 	for _, kind := range logStores {
 		writes := 0
@@ -342,7 +342,7 @@ func TestCompactingEmptyLogDoesNotHang(t *testing.T) {
 
 // On a full disk, writes are held until an overdue snapshot is taken. It would deadlock if the
 // snapshot in turn waited for an index that can only be reached by more writes.
-func TestSnapshotDoesNotWaitForReplayOfDeletedLogEntries(t *testing.T) {
+func TestLogReplayEndsIfRemainingEntriesAreDeleted(t *testing.T) {
 	t.Parallel()
 	const lastAtStart = 10
 	s := openTestStore(t, t.TempDir(), logStores[0])

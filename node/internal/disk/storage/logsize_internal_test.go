@@ -22,10 +22,10 @@ func TestLogSizeTracksAppendsAndDeletes(t *testing.T) {
 		var want uint64 // size of the entries after index
 		for index := last; index+1 >= first; index-- {
 			if got := s.after(index); got < want || got > want+2*logSizeStep {
-				t.Fatalf("%s: size of the log beyond entry %d of %d = %d, want about %d", when, index, last, got, want)
+				t.Fatalf("%s: the entries after index %d (last index %d) are counted as %d bytes, want about %d", when, index, last, got, want)
 			}
 			if got := s.cutoff(want); index >= first && got != ^uint64(0) && got < index {
-				t.Fatalf("%s: cutoff index = %d when keeping %d bytes of log, want at least %d", when, got, want, index)
+				t.Fatalf("%s: the log would be cut at index %d to keep %d bytes, want index %d or later", when, got, want, index)
 			}
 			want += sizes[index]
 			if index == 0 {

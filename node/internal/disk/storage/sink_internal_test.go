@@ -49,7 +49,7 @@ func TestLargeSnapshotIsFlushedInChunks(t *testing.T) {
 
 		err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size)))
 		if flushed := errors.Is(err, os.ErrNotExist); flushed != wantFlush {
-			t.Errorf("%d-byte snapshot: whether it was flushed while being written: got %v, want %v (error: %v)", size, flushed, wantFlush, err)
+			t.Errorf("%d-byte snapshot: flushed early = %v, want %v (error: %v)", size, flushed, wantFlush, err)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestAbandonedSnapshotRejectsWritesAndLeavesNoFiles(t *testing.T) {
 // If the leader sends a newer snapshot while we are writing our own, closing the older one must
 // fail. This applies even if it has been closed once already, because raft only records a snapshot
 // as its latest after the second Close.
-func TestClosingSnapshotFailsIfNewerOneExists(t *testing.T) {
+func TestSnapshotCannotBeCompletedIfNewerOneExists(t *testing.T) {
 	t.Parallel()
 	for name, closedBefore := range map[string]bool{"still open": false, "already closed once": true} {
 		t.Run(name, func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestClosingSnapshotFailsIfNewerOneExists(t *testing.T) {
 
 // A new snapshot must replace the previous one even if corrupt metadata makes the previous one
 // appear to have a later term.
-func TestNewSnapshotReplacesOldOneWithDamagedMetadata(t *testing.T) {
+func TestOldSnapshotIsReplacedEvenIfItsMetadataIsDamaged(t *testing.T) {
 	t.Parallel()
 	store, first := openSink(t)
 	meta := filepath.Join(store.path, first.ID(), snapshotMeta)
@@ -178,7 +178,7 @@ func TestNewerSnapshotIsKeptWhenTwoFinishAtOnce(t *testing.T) {
 		closed.Wait()
 
 		if newest := store.latest(); newest.id != newer.ID() {
-			t.Fatalf("latest snapshot = %+v, want %s", newest, newer.ID())
+			t.Fatalf("latest snapshot = %+v, want the one with ID %s", newest, newer.ID())
 		}
 	}
 }
@@ -192,7 +192,7 @@ func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
-		t.Fatalf("raft's state file is not where flush expects it: %v", err)
+		t.Fatalf("cannot find the unfinished snapshot's data file, so it could not be flushed: %v", err)
 	}
 	return store, sink
 }

@@ -47,13 +47,13 @@ func TestPreviousSnapshotIsFreedIncrementally(t *testing.T) {
 			must(t, err)
 			err = WriteSnapshot(second, bytes.NewReader(nil))
 			if wantErr := index == 6; (err != nil) != wantErr {
-				t.Fatalf("WriteSnapshot at index %d: error = %v, want error: %v", index, err, wantErr)
+				t.Fatalf("WriteSnapshot at index %d returned %v (error expected: %v)", index, err, wantErr)
 			}
 
 			info, err := watcher.Stat()
 			must(t, err)
 			if intact, want := info.Size() > int64(len(state)), scenario != "not in use"; intact != want {
-				t.Errorf("whether the previous snapshot's file was left intact: got %v, want %v (file is %d bytes, state was %d)",
+				t.Errorf("previous snapshot is intact = %v, want %v (its file has %d bytes; %d bytes of data were written)",
 					intact, want, info.Size(), len(state))
 			}
 			wantNoFiles(t, store, "*"+partialSuffix)

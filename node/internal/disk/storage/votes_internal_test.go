@@ -48,7 +48,7 @@ func (f *failingVoteDisk) SetUint64(k []byte, v uint64) error {
 // raft stores a vote in two steps. A failure between them must not make it look as if the node
 // voted for its previous candidate in the new term. After a restart, the node would grant that vote
 // again even if the candidate were missing acknowledged entries.
-func TestHalfSavedVoteDoesNotGoToCandidateOfEarlierTerm(t *testing.T) {
+func TestPartlySavedVoteNeverGoesToWrongCandidate(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		kind     string

@@ -38,7 +38,7 @@ func TestBackgroundLogWritesAreBatchedAndStopOnFailure(t *testing.T) {
 	for index, queued := range map[uint64]bool{4: false, 5: true, 6: true, 7: true, 8: false} {
 		got := b.get(index)
 		if (got != nil) != queued {
-			t.Errorf("whether entry %d is in the write queue: got %v, want %v", index, got != nil, queued)
+			t.Errorf("entry %d is queued for writing = %v, want %v", index, got != nil, queued)
 		}
 		if got != nil && got.Index != index {
 			t.Errorf("looking up queued entry %d returned entry %d", index, got.Index)
