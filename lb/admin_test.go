@@ -70,7 +70,7 @@ func TestDrainCompletesInFlightRequests(t *testing.T) {
 	bal.stop()
 	waitUntilClosed(t, addr)
 	if resp := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/readyz", ""); resp.status != 503 {
-		t.Errorf("readyz while draining: got %+v, want 503", resp)
+		t.Errorf("readyz while draining: got %+v, want status 503", resp)
 	}
 
 	nodes[0].becomeLeader(2)
@@ -106,7 +106,7 @@ func TestRemainingRequestsFailWhenDrainTimesOut(t *testing.T) {
 
 	bal.stop()
 	if resp := await(t, held); resp.status != 503 || resp.code() != "no_leader" {
-		t.Errorf("queued write after the drain timed out: got %+v, want 503 no_leader", resp)
+		t.Errorf("queued write after the drain timed out: got %+v, want status 503 no_leader", resp)
 	}
 	await(t, hung)
 	<-bal.done
@@ -115,7 +115,7 @@ func TestRemainingRequestsFailWhenDrainTimesOut(t *testing.T) {
 	}
 }
 
-func TestDrainingBalancerIsNotReadyButStillServes(t *testing.T) {
+func TestBalancerFailsReadinessButServesDuringDrain(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -128,19 +128,19 @@ func TestDrainingBalancerIsNotReadyButStillServes(t *testing.T) {
 	wantStatus(t, resp, 405)
 	wantHeader(t, resp, "Allow", "POST, DELETE")
 	if r := do(t, c, "POST", admin+"/drain", "", "Origin", "http://evil"); r.status != 403 || r.code() != "forbidden" {
-		t.Errorf("POST /drain from a browser: got %+v, want 403 forbidden", r)
+		t.Errorf("POST /drain from a browser: got %+v, want status 403 forbidden", r)
 	}
 
 	bal.waitUntilReady(t)
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 200 {
-		t.Errorf("/readyz before the drain: got %+v, want 200", r)
+		t.Errorf("/readyz before the drain: got %+v, want status 200", r)
 	}
 
 	if r := do(t, c, "POST", admin+"/drain", ""); r.status != 202 {
-		t.Errorf("POST /drain: got %+v, want 202", r)
+		t.Errorf("POST /drain: got %+v, want status 202", r)
 	}
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 503 || r.code() != "not_ready" {
-		t.Errorf("/readyz after the drain: got %+v, want 503 not_ready", r)
+		t.Errorf("/readyz after the drain: got %+v, want status 503 not_ready", r)
 	}
 
 	// An upstream balancer keeps sending new clients until it notices the drain.
@@ -151,7 +151,7 @@ func TestDrainingBalancerIsNotReadyButStillServes(t *testing.T) {
 		t.Errorf("new client after the drain: got %q, %v, want 200 with Connection: close", got, err)
 	}
 	if r := do(t, c, "GET", admin+"/livez", ""); r.status != 200 {
-		t.Errorf("/livez while draining: got %+v, want 200", r)
+		t.Errorf("/livez while draining: got %+v, want status 200", r)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestDrainedBackendReceivesNoReads(t *testing.T) {
 	eventually(t, "backend a to serve a read", func() bool { return get().body == "a" })
 
 	if resp := do(t, c, "POST", drain+"?backend=a", ""); resp.status != 202 || !strings.Contains(resp.body, `"state":"drained"`) {
-		t.Errorf("request to drain backend a: got %+v, want 202 with state drained", resp)
+		t.Errorf("request to drain backend a: got %+v, want status 202 with state drained", resp)
 	}
 	for range 6 {
 		if resp := get(); resp.body == "a" {
@@ -202,10 +202,10 @@ func TestDrainedBackendReceivesNoReads(t *testing.T) {
 	}
 
 	if resp := do(t, c, "DELETE", drain+"?backend=a", "", "Origin", "http://evil"); resp.status != 403 {
-		t.Errorf("DELETE from a browser: got %+v, want 403", resp)
+		t.Errorf("DELETE from a browser: got %+v, want status 403", resp)
 	}
 	if resp := do(t, c, "DELETE", drain+"?backend="+cfg.Backends[0].HTTP, ""); resp.status != 202 {
-		t.Errorf("undraining the backend: got %+v, want 202", resp)
+		t.Errorf("undraining the backend: got %+v, want status 202", resp)
 	}
 	eventually(t, "backend a to serve reads again", func() bool { return get().body == "a" })
 }
@@ -286,7 +286,7 @@ func TestHostHeaderMustBeInAllowlist(t *testing.T) {
 	}
 }
 
-func TestAccessLogRecordsRequestsAndRotates(t *testing.T) {
+func TestAccessLogIsWrittenAndCanBeRotated(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -383,7 +383,7 @@ func TestAdminPortServesStatusAndMetrics(t *testing.T) {
 	wantEqual(t, "Requests.Reads", s.Requests.Reads, 1)
 	wantEqual(t, "Requests.Writes", s.Requests.Writes, 1)
 	if s.Since.IsZero() {
-		t.Error("Since field of /status is zero, want the start time")
+		t.Error("/status does not report the balancer's start time")
 	}
 	if len(s.Backends) != 3 {
 		t.Fatalf("got %d backends, want 3", len(s.Backends))
@@ -428,7 +428,7 @@ func TestAdminPortServesStatusAndMetrics(t *testing.T) {
 	}
 
 	if r := do(t, c, "GET", admin+"/nothing", ""); r.status != 404 || r.code() != "not_found" {
-		t.Errorf("unknown path: got %+v, want 404 not_found", r)
+		t.Errorf("unknown path: got %+v, want status 404 not_found", r)
 	}
 	resp := do(t, c, "POST", admin+"/status", "")
 	wantStatus(t, resp, 405)

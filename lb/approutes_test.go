@@ -88,7 +88,7 @@ func TestWriteToCustomRouteWaitsUntilLeaderIsReady(t *testing.T) {
 	order := doAsync(client(t), "POST", bal.url("/order"), "x")
 	eventually(t, "the request to wait", func() bool { return bal.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", bal.url("/kv/a"), "x"); r.body != "n2/kv/a" {
-		t.Errorf("key write right after the election: got %+v, want body n2/kv/a", r)
+		t.Errorf("PUT /kv/a right after the election: got %+v, want body n2/kv/a", r)
 	}
 
 	next.becomeLeader(3)
@@ -120,7 +120,7 @@ func TestWriteToCustomRouteIsReplayedOnlyOnce(t *testing.T) {
 		}
 
 		if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.status != want {
-			t.Errorf("write whose response was lost %d times: got %+v, want %d", losses, resp, want)
+			t.Errorf("write after %d lost responses: got %+v, want %d", losses, resp, want)
 		}
 		dc.checkExecutedOnce(t, "/order", 2)
 	}

@@ -56,7 +56,7 @@ func TestBatchWaitsForLeaderUnlessFailFastIsSet(t *testing.T) {
 
 	resp := do(t, client(t), "POST", bal.url("/kv/batch?failfast"), "{}")
 	if got := resp.header.Get("Dengine-Outcome"); got != "not-applied" {
-		t.Errorf("failfast batch while there is no leader: Dengine-Outcome = %q, want not-applied", got)
+		t.Errorf("fail-fast batch sent with no leader: Dengine-Outcome = %q, want not-applied", got)
 	}
 
 	dc.elect(dc.nodes[1], 4)

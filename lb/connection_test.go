@@ -33,7 +33,7 @@ func warmUp(t testing.TB, c net.Conn) {
 	t.Helper()
 	write(t, c, plainGet)
 	if resp := readResponse(t, bufio.NewReader(c), http.MethodGet); resp.status != http.StatusOK {
-		t.Fatalf("warm-up request: got %+v, want 200", resp)
+		t.Fatalf("warm-up request: got %+v, want status 200", resp)
 	}
 }
 
@@ -103,7 +103,7 @@ func startServiceBalancer(t testing.TB, addr string, configure func(*lb.Config))
 
 // Valid responses are relayed unchanged and invalid ones become a 502. Either way, the client's
 // connection remains usable.
-func TestValidResponsesAreRelayedAndInvalidOnesBecome502(t *testing.T) {
+func TestOnlyValidResponsesAreRelayed(t *testing.T) {
 	t.Parallel()
 	const ok = "HTTP/1.1 200 OK\r\n"
 	long := strings.Repeat("l", 200000)

@@ -81,7 +81,7 @@ func flakyBackend(t testing.TB, seed uint64) string {
 
 // No matter how the backends misbehave, each client must receive the response to its own request.
 // An error is acceptable only if the connection broke on both attempts.
-func TestClientNeverReceivesAnotherClientsResponse(t *testing.T) {
+func TestResponsesNeverReachTheWrongClient(t *testing.T) {
 	t.Parallel()
 	cfg := config()
 	cfg.Checks.PrimaryPath = "/primary"

@@ -63,7 +63,7 @@ func TestStatusAndLogExplainWhyBackendIsDown(t *testing.T) {
 		}
 	}
 	if got := bal.Status().Backends[0].Since; !got.Equal(since) || since.IsZero() {
-		t.Errorf("time of the backend's last state change moved from %v to %v, want a constant non-zero time", since, got)
+		t.Errorf("backend's Since timestamp was %v and is now %v, want it non-zero and unchanged", since, got)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestOversizedResponseHeadersAreRejected(t *testing.T) {
 		wantError(t, r, 502, "backend_header_too_large")
 		wantBodyContains(t, r, "--max-header limit of 16384 bytes")
 		if n := attempts.Load(); n != int64(i+1) {
-			t.Errorf("%d requests were executed %d times, want once each", i+1, n)
+			t.Errorf("the client sent %d requests but the backends received %d, want no retries", i+1, n)
 		}
 	}
 
@@ -160,7 +160,7 @@ func TestErrorsExplainTheirCause(t *testing.T) {
 	}
 }
 
-func TestLogReportsTruncatedResponseAndMemberWithoutAddress(t *testing.T) {
+func TestBackendProblemsAreLoggedOnce(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)
@@ -250,7 +250,7 @@ func TestLogSaysWhetherClientOrBackendBrokeStream(t *testing.T) {
 				t.Errorf("access log = %s, want cause %q", access, reason)
 			}
 			if logged := logs.FilterField(zap.String("code", "response_incomplete")).Len() > 0; logged == clientFirst {
-				t.Errorf("log contains a response_incomplete error: got %v, want %v", logged, !clientFirst)
+				t.Errorf("response_incomplete error logged = %v, want %v", logged, !clientFirst)
 			}
 		})
 	}
@@ -311,7 +311,7 @@ func blackholePort(t testing.TB) string {
 
 // With a custom primary path, the balancer cannot tell at startup that the backends are dengine
 // nodes. It has to report the mistake once it has checked them.
-func TestBalancerAdvisesAgainstPrimaryPathFlagForRaftNodes(t *testing.T) {
+func TestStatusSuggestsRemovingFlagThatBreaksHealthChecks(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	cfg.Checks.PrimaryPath = "/leader"

@@ -52,7 +52,7 @@ func (bal *testBalancer) sampleReaders(t testing.TB) (ids []string) {
 	for range 12 {
 		resp := do(t, c, "GET", bal.url("/kv/a"), "")
 		if resp.status != 200 {
-			t.Errorf("read: got %+v, want 200", resp)
+			t.Errorf("read through the balancer: got %+v, want status 200", resp)
 		}
 		if !slices.Contains(ids, resp.body) {
 			ids = append(ids, resp.body)
@@ -102,7 +102,7 @@ func TestBalancerTracksClusterMembership(t *testing.T) {
 }
 
 // The backend is mistakenly configured with a node's health port instead of its HTTP port.
-func TestHealthPortGivenAsBackendIsUsedOnlyToDiscoverNodes(t *testing.T) {
+func TestBalancerDoesNotMistakeHealthPortForAPIPort(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	formCluster("x", nodes...)
@@ -115,7 +115,7 @@ func TestHealthPortGivenAsBackendIsUsedOnlyToDiscoverNodes(t *testing.T) {
 		bal := startBalancer(t, cfg)
 		bal.waitForView(t, 3, "n1")
 		if got := bal.sampleReaders(t); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
-			t.Errorf("with backend %s, reads went to %v, want n1, n2 and n3", addr, got)
+			t.Errorf("with health port %s configured as the backend, reads went to %v, want n1, n2 and n3", addr, got)
 		}
 
 		lb.Tune(&cfg).Discover = false
@@ -144,7 +144,7 @@ func TestNodeFromAnotherClusterIsIgnored(t *testing.T) {
 	c := client(t)
 	for range 6 {
 		if resp := do(t, c, "PUT", bal.url("/kv/a"), "x"); resp.body != "n1" {
-			t.Errorf("write while another cluster's leader is among the backends: got %+v, want body n1", resp)
+			t.Errorf("write with backends from two clusters: got %+v, want body n1", resp)
 		}
 	}
 	if got := bal.sampleReaders(t); !slices.Equal(got, []string{"n1", "n2"}) {
@@ -242,7 +242,7 @@ func TestWritesAreNotReplayedOnRestoredCluster(t *testing.T) {
 // All the nodes restart with empty disks and bootstrap a new cluster. A running balancer must not
 // switch to it, and its errors should explain what to do. It resumes as soon as the old data is
 // back. A balancer started in the meantime serves the new cluster.
-func TestRunningBalancerRejectsClusterThatLostItsData(t *testing.T) {
+func TestBalancerStopsUsingClusterThatLostItsData(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t)
 	formCluster("x", nodes...)
@@ -271,10 +271,10 @@ func TestRunningBalancerRejectsClusterThatLostItsData(t *testing.T) {
 	wantOutcome(t, resp, "not-applied")
 	wantBodyContains(t, resp, advice)
 	if r := do(t, client(t), "GET", bal.url("/kv/a"), ""); r.status != 503 || !strings.Contains(r.body, advice) {
-		t.Errorf("read after the nodes lost their data: got %+v, want 503 with %q", r, advice)
+		t.Errorf("read after the nodes lost their data: got %+v, want status 503 with %q", r, advice)
 	}
 	if r := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/readyz", ""); r.status != 503 || !strings.Contains(r.body, advice) {
-		t.Errorf("/readyz after the nodes lost their data: got %+v, want 503 with %q", r, advice)
+		t.Errorf("/readyz after the nodes lost their data: got %+v, want status 503 with %q", r, advice)
 	}
 
 	eventually(t, "the error to be logged", func() bool { return logs.FilterMessageSnippet(advice).Len() > 0 })
@@ -318,7 +318,7 @@ func TestLeaderIsInferredFromFollowers(t *testing.T) {
 		lead(leader, uint64(3+i))
 		bal.waitForView(t, 2, leader.id)
 		if r := do(t, c, "PUT", bal.url("/kv/a"), "x"); r.status != 200 || r.header.Get("Dengine-Node") != leader.id {
-			t.Errorf("write with %s as leader: got %+v, want 200 from that node", leader.id, r)
+			t.Errorf("write with %s as leader: got %+v, want status 200 from that node", leader.id, r)
 		}
 	}
 

@@ -155,7 +155,7 @@ func TestUploadStopsWhenBackendRejectsIt(t *testing.T) {
 			c := bal.connect(t)
 			write(t, c, "POST / HTTP/1.1\r\nHost: a\r\nFraming: "+framing+"\r\nContent-Length: 100000\r\n\r\na")
 			if got, err := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 307") || err != nil {
-				t.Errorf("upload rejected by a response with %s: got %q, %v, want status 307 followed by EOF", framing, got, err)
+				t.Errorf("rejected upload (response header %s): got %q, %v, want status 307 followed by EOF", framing, got, err)
 			}
 			if err := <-ended; err == nil {
 				t.Errorf("%s: the backend received a complete body, want it truncated", framing)
@@ -218,7 +218,7 @@ func TestAnyRequestWithoutBodyCanSwitchProtocols(t *testing.T) {
 			r := bufio.NewReader(c)
 			readResponse(t, r, "POST")
 			if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 101 {
-				t.Fatalf("upgrade request %q: got %+v, %v, want 101", request, resp, err)
+				t.Fatalf("upgrade request %q: got %+v, %v, want status 101", request, resp, err)
 			}
 			mustRead(t, r, "early")
 			_ = c.Close()

@@ -91,7 +91,7 @@ func TestBusyClientsAreNotEvicted(t *testing.T) {
 	close(unblock)
 	for _, c := range []net.Conn{fresh, used} {
 		if resp := readResponse(t, bufio.NewReader(c), http.MethodGet); resp.status != http.StatusOK {
-			t.Errorf("client with a request in flight: got %+v, want 200", resp)
+			t.Errorf("client with a request in flight: got %+v, want status 200", resp)
 		}
 	}
 }

@@ -115,7 +115,7 @@ func FuzzForward(f *testing.F) {
 		out := roundTrip(t, bal, in)
 		requests, problems := backend.take()
 		for _, reason := range problems {
-			t.Errorf("%q: the backend received %s", in, reason)
+			t.Errorf("for client input %q, the backend received %s", in, reason)
 		}
 		checkForwarded(t, in, requests)
 		for _, resp := range fuzzing.ParseResponses(t, in, out) {
@@ -158,7 +158,7 @@ func roundTrip(t testing.TB, bal *testBalancer, in []byte) []byte {
 	_ = c.(*net.TCPConn).CloseWrite()
 	out, err := io.ReadAll(c) // the response may be followed by a reset
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("%q: connection was not closed after response %q", in, out)
+		t.Errorf("for client input %q, the connection was not closed after response %q", in, out)
 	}
 	return out
 }
@@ -169,7 +169,7 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 	r := bufio.NewReader(bytes.NewReader(in))
 	for _, req := range arrived {
 		if reason := headerViolation(req.Header); reason != "" {
-			t.Errorf("%q: the backend received %s: %+v", in, reason, req)
+			t.Errorf("for client input %q, the backend received %s: %+v", in, reason, req)
 		}
 
 		for {
@@ -178,7 +178,7 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 				return // parsers may disagree about the remaining input
 			}
 			if err != nil {
-				t.Errorf("%q: the backend received %+v, which the client never sent", in, req)
+				t.Errorf("for client input %q, the backend received %+v, which the client never sent", in, req)
 				return
 			}
 			if req.Method == sent.Method && req.Target == sent.Target && bytes.Equal(req.Body, sent.Body) &&

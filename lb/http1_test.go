@@ -135,7 +135,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	default:
 	}
 	if resp := do(t, client(t), "GET", bal.url("/next"), ""); resp.status != 200 {
-		t.Errorf("valid request after the rejected one: got %+v, want 200", resp)
+		t.Errorf("valid request after the rejected one: got %+v, want status 200", resp)
 	}
 }
 
@@ -320,7 +320,7 @@ func TestDataOnIdleConnectionIsDiscarded(t *testing.T) {
 	c := client(t)
 	for i := range 3 {
 		if r := do(t, c, "GET", bal.url("/"), ""); r.status != 200 || r.body != "ok" {
-			t.Fatalf("read %d got %+v, want 200 with body ok", i, r)
+			t.Fatalf("read %d: got %+v, want status 200 with body ok", i, r)
 		}
 		inject <- struct{}{}
 		<-injected

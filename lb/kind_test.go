@@ -46,7 +46,7 @@ func TestRequestsFailFastIfBackendTypeIsMisconfigured(t *testing.T) {
 	}
 }
 
-func TestRaftNodeAmongGenericBackendsDoesNotDivertWrites(t *testing.T) {
+func TestWritesForAnotherServiceDoNotGoToStrayRaftNode(t *testing.T) {
 	t.Parallel()
 	stray := startNode(t, "stray")
 	stray.becomeLeader(2)

@@ -35,7 +35,7 @@ func TestReloadSucceedsWhileDraining(t *testing.T) {
 	bal.waitForView(t, 1, "n1")
 
 	if resp := do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", ""); resp.status != 202 {
-		t.Fatalf("POST /drain: got %+v, want 202", resp)
+		t.Fatalf("POST /drain: got %+v, want status 202", resp)
 	}
 	cfg.Limits.IdleTimeout++
 	if err := bal.Reload(cfg); err != nil {
@@ -101,7 +101,7 @@ func TestDrainAbortsRequestsOnRemovedBackends(t *testing.T) {
 	await(t, hung)
 }
 
-func TestReloadBeforeRunTakesEffect(t *testing.T) {
+func TestConfigCanBeReloadedBeforeBalancerStarts(t *testing.T) {
 	t.Parallel()
 	n1, n2 := startNode(t, "n1"), startNode(t, "n2")
 	n2.becomeLeader(1)
@@ -188,7 +188,7 @@ func TestOpenStreamsCountAsRequestsInFlight(t *testing.T) {
 	}
 	eventually(t, "all requests to finish", func() bool { return bal.Status().Requests.InFlight == 0 })
 	if s := bal.Status(); s.Requests.Reads != 3 {
-		t.Errorf("read count = %d, want 3", s.Requests.Reads)
+		t.Errorf("reads counted by the balancer = %d, want 3", s.Requests.Reads)
 	}
 }
 

@@ -47,13 +47,13 @@ func TestBufferedRequestBodiesStayWithinMemoryLimit(t *testing.T) {
 	eventually(t, "the slow request to be buffered", func() bool { return bal.Status().Requests.BufferedBytes >= int64(len(body)) })
 
 	if r := do(t, c, "PUT", bal.url("/kv/a"), body); r.status != 200 {
-		t.Errorf("large write while the buffer memory is in use: got %+v, want 200", r)
+		t.Errorf("large write while the buffer memory is in use: got %+v, want status 200", r)
 	}
 	if got := peak.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
 		t.Errorf("peak buffered bytes = %d, want between %d and %d", got, len(body), lb.Tune(&cfg).Limits.MemoryBytes)
 	}
 	if r := do(t, c, "PUT", bal.url("/kv/a"), "short"); r.status != 200 {
-		t.Errorf("small write while the buffer memory is in use: got %+v, want 200", r)
+		t.Errorf("small write while the buffer memory is in use: got %+v, want status 200", r)
 	}
 
 	write(t, slow, "x")
@@ -113,7 +113,7 @@ func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 	eventually(t, "the third upload to wait", func() bool { return bal.Status().Held.Now == 1 })
 	for _, method := range []string{"PUT", "GET"} {
 		if resp := do(t, c, method, bal.url("/kv/b"), ""); resp.status != 200 {
-			t.Errorf("%s during the uploads: got %+v, want 200", method, resp)
+			t.Errorf("%s during the uploads: got %+v, want status 200", method, resp)
 		}
 	}
 
@@ -129,18 +129,18 @@ func TestUploadsUseAtMostHalfOfConnections(t *testing.T) {
 
 	_ = uploads[0].Close()
 	if resp := await(t, third); resp.status != 200 {
-		t.Errorf("upload that waited for a connection: got %+v, want 200", resp)
+		t.Errorf("upload that waited for a connection: got %+v, want status 200", resp)
 	}
 	for range 5 {
 		if resp := do(t, c, "PUT", bal.url("/kv/b"), strings.Repeat("x", 100)); resp.status != 200 {
-			t.Errorf("upload after a connection was freed: got %+v, want 200", resp)
+			t.Errorf("upload after a connection was freed: got %+v, want status 200", resp)
 		}
 	}
 }
 
 // One client's slow downloads can occupy every backend connection. When another client needs a
 // connection, one of the downloads is aborted.
-func TestSlowDownloadIsAbortedIfAnotherClientNeedsConnection(t *testing.T) {
+func TestSlowDownloadIsAbortedToFreeAConnection(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -172,10 +172,10 @@ func TestSlowDownloadIsAbortedIfAnotherClientNeedsConnection(t *testing.T) {
 	own := doAsync(client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1")
 	eventually(t, "the downloading client's next request to wait", func() bool { return bal.Status().Requests.InFlight == 5 })
 	if r := do(t, client(t), "GET", bal.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
-		t.Errorf("request from a second client during the downloads: got %+v, want 200", r)
+		t.Errorf("request from a second client during the downloads: got %+v, want status 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
-		t.Errorf("extra request from the client that is downloading: got %+v, want 200", r)
+		t.Errorf("extra request from the client that is downloading: got %+v, want status 200", r)
 	}
 
 	eventually(t, "the small requests to finish", func() bool { return bal.Status().Requests.InFlight <= 3 })
@@ -211,13 +211,13 @@ func TestPerClientLimitsApplyBehindProxy(t *testing.T) {
 	nodes[2].becomeLeader(2)
 	for _, ch := range held {
 		if resp := await(t, ch); resp.status != 200 {
-			t.Errorf("write that waited for a leader: got %+v, want 200", resp)
+			t.Errorf("write that waited for a leader: got %+v, want status 200", resp)
 		}
 	}
 }
 
 // A client that gives up on a held write is told why the leader was rejecting it.
-func TestClientThatGivesUpLearnsWhyLeaderRejectedWrite(t *testing.T) {
+func TestHalfClosedClientLearnsWhyWriteWasRejected(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
 	n.becomeLeader(1)

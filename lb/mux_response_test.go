@@ -124,7 +124,7 @@ func TestMultiplexedWriteIsReplayedAfterInvalidResponse(t *testing.T) {
 			for i := 0; muxedWrites.Load() < 3; i++ {
 				path := fmt.Sprintf("/kv/%d", i)
 				if r := do(t, c, "PUT", bal.url(path), "x"); r.status != 200 || r.body != path {
-					t.Fatalf("%s: got %+v, want 200 with the path as its body", path, r)
+					t.Fatalf("%s: got %+v, want status 200 with the path as its body", path, r)
 				}
 				if i > 10_000 {
 					t.Fatal("fewer than 3 of 10,000 writes used a multiplexed connection")

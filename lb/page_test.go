@@ -34,7 +34,7 @@ func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 	for _, f := range files {
 		resp := do(t, c, "GET", admin+"/"+f[1], "")
 		if resp.status != 200 || resp.header.Get("Content-Type") == "" {
-			t.Errorf("%s: got %+v, want 200 with a Content-Type", f[1], resp)
+			t.Errorf("%s: got %+v, want status 200 with a Content-Type", f[1], resp)
 		}
 		total += len(resp.body)
 
@@ -50,11 +50,11 @@ func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 
 	for _, path := range []string{"/static/page.js", "/..%2flivepage.go", "/livepage.go"} {
 		if resp := do(t, c, "GET", admin+path, ""); resp.status != 404 {
-			t.Errorf("GET %s: got %+v, want 404", path, resp)
+			t.Errorf("GET %s: got %+v, want status 404", path, resp)
 		}
 	}
 	if resp := do(t, c, "POST", admin+"/", ""); resp.status != 405 {
-		t.Errorf("POST to the status page: got %+v, want 405", resp)
+		t.Errorf("POST to the status page: got %+v, want status 405", resp)
 	}
 }
 
@@ -173,13 +173,13 @@ func TestStatusPageLimitsViewersPerClientAddress(t *testing.T) {
 	}
 
 	if r := do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
-		t.Errorf("GET /events with too many viewers: got %+v, want 503 too_many_viewers", r)
+		t.Errorf("GET /events with too many viewers: got %+v, want status 503 too_many_viewers", r)
 	}
 
 	other := dialWith(t, uniqueDialer(t), bal.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
 	if resp, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || resp.StatusCode != http.StatusOK {
-		t.Errorf("GET /events from a different client address: got %+v, %v, want 200", resp, err)
+		t.Errorf("GET /events from a different client address: got %+v, %v, want status 200", resp, err)
 	}
 }
 

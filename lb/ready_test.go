@@ -31,7 +31,7 @@ func (bal *testBalancer) waitUntilNotReady(t testing.TB, reason string) {
 	t.Helper()
 	eventually(t, "/readyz to report: "+reason, func() bool { return strings.Contains(bal.Problem(), reason) })
 	if resp := bal.readyz(t); resp.status != http.StatusServiceUnavailable || resp.code() != "not_ready" {
-		t.Errorf("/readyz: got %+v, want 503 not_ready", resp)
+		t.Errorf("/readyz: got %+v, want status 503 not_ready", resp)
 	}
 }
 
@@ -43,7 +43,7 @@ func TestBalancerStaysReadyDuringFailover(t *testing.T) {
 	bal := startBalancer(t, config(nodes...))
 	bal.waitForView(t, 3, "")
 	if resp := bal.readyz(t); resp.status != http.StatusServiceUnavailable {
-		t.Errorf("/readyz before the first leader: got %+v, want 503", resp)
+		t.Errorf("/readyz before the first leader: got %+v, want status 503", resp)
 	}
 
 	nodes[0].becomeLeader(2)
@@ -54,7 +54,7 @@ func TestBalancerStaysReadyDuringFailover(t *testing.T) {
 	nodes[0].becomeFollower(3)
 	bal.waitUntilNotReady(t, "no leader")
 	if took := time.Since(lost); took < 2*time.Second {
-		t.Errorf("/readyz failed only %v after the leader was lost, want it to keep passing for at least 2s", took)
+		t.Errorf("/readyz began to fail %v after the leader was lost, want at least 2s", took)
 	}
 }
 

@@ -137,7 +137,7 @@ func TestLeaderChangeAbortsHungWrites(t *testing.T) {
 }
 
 // For a write stuck on a hung leader, the hold timeout restarts when that leader is lost.
-func TestWriteGetsFreshTimeoutWhenHungLeaderIsLost(t *testing.T) {
+func TestWriteGetsMoreTimeWhenHungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	release := make(chan struct{})
@@ -263,7 +263,7 @@ func TestWriteIsReplayedOnlyOnLeaderThatDeduplicates(t *testing.T) {
 	bal.waitForView(t, 3, "n2")
 	eventually(t, "the write to be held", func() bool { return bal.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", bal.url("/kv/b"), "x"); r.status != 200 {
-		t.Errorf("new write to a leader that does not deduplicate: got %+v, want 200", r)
+		t.Errorf("new write to a leader that does not deduplicate: got %+v, want status 200", r)
 	}
 
 	dc.elect(dc.nodes[2], 4)
@@ -400,7 +400,7 @@ func TestWriteIsNotReplayedAfterClientDisconnects(t *testing.T) {
 
 // A client that half-closes its connection is treated as disconnected, but must still be told that
 // the outcome is unknown.
-func TestUnknownWriteOutcomeIsReportedAfterClientHalfCloses(t *testing.T) {
+func TestHalfClosedClientLearnsThatOutcomeIsUnknown(t *testing.T) {
 	t.Parallel()
 	dc := startDedupCluster(t)
 	bal := dc.startBalancer(t, config(dc.nodes...))
@@ -533,12 +533,12 @@ func TestSilentlyLostWriteIsReplayed(t *testing.T) {
 	c := client(t)
 	for i := range 1200 {
 		if resp := do(t, c, "PUT", bal.url(fmt.Sprintf("/kv/%d", i)), "x"); resp.status != 200 {
-			t.Errorf("write %d: got %+v, want 200", i, resp)
+			t.Errorf("write %d: got %+v, want status 200", i, resp)
 			break
 		}
 	}
 
 	if resp := await(t, lost); resp.status != 200 {
-		t.Errorf("write whose first attempt was lost: got %+v, want 200", resp)
+		t.Errorf("write whose first attempt was lost: got %+v, want status 200", resp)
 	}
 }

@@ -29,7 +29,7 @@ func TestClientAndBackendSeeSameRequestID(t *testing.T) {
 	for _, given := range []string{"", "abc-123", strings.Repeat("a", 128), strings.Repeat("a", 129), `"x"`, "a b", "", "abc-123"} {
 		resp := do(t, c, "GET", bal.url("/kv/a"), "", "X-Request-Id", given, "Traceparent", "00-1-2-01")
 		if ids := resp.header["X-Request-Id"]; !slices.Equal(ids, []string{resp.body}) {
-			t.Errorf("sent X-Request-Id %q: the response has %q, want %q as seen by the backend", given, ids, resp.body)
+			t.Errorf("client sent X-Request-Id %q and got back %q, want %q (the ID that the backend saw)", given, ids, resp.body)
 		}
 
 		switch valid := given == "abc-123" || len(given) == 128; {

@@ -51,13 +51,13 @@ func TestNewClientsAreServedDuringGracefulRestart(t *testing.T) {
 	bal.stopForSuccessor(t)
 	for range 20 {
 		if r := do(t, client(t), "GET", bal.url("/"), ""); r.status != 200 {
-			t.Fatalf("new connection during the drain: got %+v, want 200", r)
+			t.Fatalf("new connection during the drain: got %+v, want status 200", r)
 		}
 	}
 
 	write(t, upload, "b")
 	if r := readResponse(t, bufio.NewReader(upload), "PUT"); r.status != 200 {
-		t.Errorf("upload during a graceful restart: got %+v, want 200", r)
+		t.Errorf("upload during a graceful restart: got %+v, want status 200", r)
 	}
 	bal.waitForExit(t)
 	if bal.err != nil {
@@ -127,6 +127,6 @@ func TestGracefulRestartLetsSlowWriteFinish(t *testing.T) {
 
 	bal.stopForSuccessor(t)
 	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
-		t.Errorf("slow write during a graceful restart: got %+v, want 200", r)
+		t.Errorf("slow write during a graceful restart: got %+v, want status 200", r)
 	}
 }

@@ -170,7 +170,7 @@ func TestAuthenticatedConnectionIsNotReused(t *testing.T) {
 
 		do(t, c, "GET", bal.url("/short"), "", "Authorization", "Bearer NTLM")
 		if got := do(t, c, "GET", bal.url("/visit"), "").body; got != "/short" {
-			t.Errorf("the backend identified the connection as %q, want /short: a bearer token must not prevent reuse", got)
+			t.Errorf("request used the connection labelled %q, want it to reuse the one that carried a bearer token (/short)", got)
 		}
 	})
 }

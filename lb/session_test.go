@@ -35,7 +35,7 @@ func TestWritesGetSequenceNumbers(t *testing.T) {
 	dc.withLock(func() {
 		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 1025", "/kv/c": " 2049"} {
 			if dc.sequences[path][dc.opened[0]+want] != 1 {
-				t.Errorf("write to %s: attempts per sequence number = %v, want one with %q", path, dc.sequences[path], dc.opened[0]+want)
+				t.Errorf("write to %s: attempts by sequence number = %v, want exactly one attempt numbered %q", path, dc.sequences[path], dc.opened[0]+want)
 			}
 		}
 	})
@@ -124,7 +124,7 @@ func TestWriteWaitsUntilBalancerOpensSession(t *testing.T) {
 	dc.withLock(func() { wantEqual(t, "sequence numbers used", len(dc.sequences["/kv/a"]), 1) })
 }
 
-func TestWriteIsDeduplicatedEvenIfSessionFailsToOpenAtFirst(t *testing.T) {
+func TestBalancerRetriesIfSessionFailsToOpen(t *testing.T) {
 	t.Parallel()
 	for _, status := range []int{408, 429, 500, 502, 503, 504} {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
@@ -201,7 +201,7 @@ func TestWriteProceedsWhenSessionIsUnavailable(t *testing.T) {
 				}
 			}
 			if s := bal.Status().Session; s.State != tt.state {
-				t.Errorf("session: got %+v, want state %s", s, tt.state)
+				t.Errorf("balancer's session = %+v, want state %s", s, tt.state)
 			}
 
 			bal.waitUntilReady(t)
@@ -309,7 +309,7 @@ func TestWriteWaitsWhenNoSequenceNumberIsAvailable(t *testing.T) {
 	close(release)
 	for i, ch := range []<-chan response{first, second, fifth} {
 		if resp := await(t, ch); resp.status != 200 {
-			t.Errorf("write %d: got %+v, want 200", i, resp)
+			t.Errorf("write %d: got %+v, want status 200", i, resp)
 		}
 	}
 
@@ -344,7 +344,7 @@ func TestRejectedWriteReleasesItsSequenceNumber(t *testing.T) {
 	eventually(t, "the write to be rejected", func() bool { return rejections.Load() > 0 })
 	for i := range 20 { // these must not block behind the rejected write
 		if resp := do(t, client(t), "PUT", bal.url(fmt.Sprintf("/kv/%d", i)), "x"); resp.status != 200 {
-			t.Fatalf("write %d: got %+v, want 200", i, resp)
+			t.Fatalf("write %d: got %+v, want status 200", i, resp)
 		}
 	}
 

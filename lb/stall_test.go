@@ -33,7 +33,7 @@ func TestStalledRequestBodyTimesOut(t *testing.T) {
 			wantContains(t, "response", got, "HTTP/1.1 408", "Connection: close", "Dengine-Outcome: "+tt.outcome, "timed out")
 
 			if resp := do(t, client(t), "GET", bal.url("/next"), ""); resp.status != 200 {
-				t.Errorf("request after the stalled one: got %+v, want 200", resp)
+				t.Errorf("request after the stalled one: got %+v, want status 200", resp)
 			}
 			if tt.backendPrefix != "" { // the requests use different connections, so they can arrive in either order
 				got := []string{<-requests, <-requests}

@@ -304,7 +304,7 @@ func TestHTTP10ClientsAreSupported(t *testing.T) {
 	bal.waitForView(t, 1, addr)
 
 	if got := sendRaw(t, bal.Addr(), "GET /a HTTP/1.0\r\n\r\n"); !strings.HasSuffix(got, "\r\n\r\nHTTP/1.1") {
-		t.Errorf("response = %q, want the backend to report an HTTP/1.1 request", got)
+		t.Errorf("response = %q, want body HTTP/1.1 (the version that the backend received)", got)
 	}
 
 	got := sendRaw(t, bal.Addr(), "GET /chunked HTTP/1.0\r\nHost: x\r\n\r\n")
@@ -383,6 +383,6 @@ func mustRead(t *testing.T, r io.Reader, want string) {
 	t.Helper()
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(r, got); err != nil || string(got) != want {
-		t.Fatalf("read %q, %v; want %q", got, err, want)
+		t.Fatalf("data on the connection = %q, %v; want %q", got, err, want)
 	}
 }

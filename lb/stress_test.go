@@ -273,7 +273,7 @@ func TestHungMultiplexedWriteDoesNotBlockShutdown(t *testing.T) {
 				t.Fatal("timed out waiting for Run to return")
 			}
 			if bal.err != nil && !(disconnect && errors.Is(bal.err, lb.ErrDrain)) {
-				t.Errorf("Run() = %v, want no error, or ErrDrain if the client disconnected", bal.err)
+				t.Errorf("Run() = %v, want nil (ErrDrain is allowed if the client disconnected)", bal.err)
 			}
 		})
 	}

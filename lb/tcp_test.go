@@ -163,7 +163,7 @@ func TestTCPProxyQueuesConnectionsWhilePrimaryChanges(t *testing.T) {
 	seen := b.checks.Load()
 	eventually(t, "five health checks", func() bool { return b.checks.Load() >= seen+5 })
 	if !waiting.nothingReceived(t) {
-		t.Error("a new connection was answered or closed while the replica was being promoted, want it to wait")
+		t.Error("a new connection did not wait for the replica to be promoted")
 	}
 	wantEqual(t, "connections to b during its promotion", b.sessions.Load(), 0)
 
@@ -349,7 +349,7 @@ func TestTCPProxyClosesConnectionsOnTimeoutOrShutdown(t *testing.T) {
 	})
 
 	if !connect(t, bal.Addr()).waitForEOF() {
-		t.Error("a queued connection was not closed after its wait for a backend timed out")
+		t.Error("a connection timed out waiting for a backend but was not closed")
 	}
 
 	bal.stop()

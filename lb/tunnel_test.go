@@ -9,7 +9,7 @@ import (
 
 // If a client disconnects before its tunnel or streamed response starts, the backend connection
 // must be closed so that it does not block shutdown.
-func TestBackendConnectionClosesIfClientLeavesBeforeResponse(t *testing.T) {
+func TestBalancerHangsUpOnBackendIfClientLeavesEarly(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ request, response string }{
 		"upgrade": {

@@ -150,7 +150,7 @@ func TestWriteReturns503IfNoLeaderAppearsInTime(t *testing.T) {
 }
 
 // Time spent receiving the body does not count towards the hold timeout.
-func TestTimeoutForFindingLeaderExcludesUploadTime(t *testing.T) {
+func TestSlowUploadDoesNotShortenWaitForLeader(t *testing.T) {
 	t.Parallel()
 	cfg := config(startNodes(t)...)
 	cfg.HoldTimeout = 150 * time.Millisecond
@@ -193,7 +193,7 @@ func TestWriteIsRejectedWhenTooManyAreWaitingForLeader(t *testing.T) {
 
 			nodes[2].becomeLeader(2)
 			if resp := await(t, first); resp.status != 200 {
-				t.Errorf("write that was queued before the queue filled up: got %+v, want 200", resp)
+				t.Errorf("write that fit in the queue: got %+v, want status 200", resp)
 			}
 		})
 	}
@@ -214,7 +214,7 @@ func TestRejectedWriteIsRetriedOnNextLeader(t *testing.T) {
 	nodes[2].becomeLeader(3)
 
 	if resp := await(t, pending); resp.status != 200 || resp.body != "n3" {
-		t.Fatalf("write that the old leader rejected: got %+v, want 200 from n3", resp)
+		t.Fatalf("write that the old leader rejected: got %+v, want status 200 from n3", resp)
 	}
 	if n := nodes[0].hits.Load(); n > 100 {
 		t.Errorf("the write was sent to the former leader %d times, want at most 100", n)
@@ -320,7 +320,7 @@ func TestWriteSucceedsAfterBackendClosesIdleConnection(t *testing.T) {
 	for i := range 20 {
 		r := do(t, c, "PUT", bal.url("/a"), "x")
 		if r.status != 200 {
-			t.Fatalf("write %d: got %+v, want 200", i, r)
+			t.Fatalf("write %d: got %+v, want status 200", i, r)
 		}
 		<-closed
 	}

@@ -67,7 +67,7 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 	}
 }
 
-func TestHistoryRecordsCounterIncreasesPerInterval(t *testing.T) {
+func TestHistoryRecordsTrafficPerInterval(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
 	h := history{prev: counters{at: start, held: 1}}
@@ -76,7 +76,7 @@ func TestHistoryRecordsCounterIncreasesPerInterval(t *testing.T) {
 
 	want := sample{At: cur.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
 	if diff := cmp.Diff(want, *h.addSample(cur)); diff != "" {
-		t.Errorf("sample mismatch (-want +got):\n%s", diff)
+		t.Errorf("traffic sample mismatch (-want +got):\n%s", diff)
 	}
 
 	for range 2 * maxSamples {
@@ -112,6 +112,6 @@ func TestStatusPageDisconnectsSlowViewer(t *testing.T) {
 		t.Error("the viewer that stopped reading was not disconnected")
 	}
 	if len(p.viewers) != 1 {
-		t.Errorf("%d viewers remain, want 1", len(p.viewers))
+		t.Errorf("%d status page viewers remain, want 1", len(p.viewers))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestOpenMuxesLogsOnlyFailures(t *testing.T) {
+func TestMultiplexingErrorIsLoggedOnlyIfUpgradeFails(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct{ status, wantLogs int }{
 		"opened and then closed": {http.StatusSwitchingProtocols, 0},

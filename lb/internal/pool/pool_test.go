@@ -82,7 +82,7 @@ func (p *Pool) awaitWaiters(t *testing.T, n int) {
 
 // When a backend is removed, requests queued for its connections must be woken so that they can try
 // another backend.
-func TestClosingPoolWakesQueuedRequests(t *testing.T) {
+func TestQueuedRequestsWakeWhenPoolCloses(t *testing.T) {
 	t.Parallel()
 	p := newTestPool(idleBackend(t), testLimits(1))
 	deadline := time.Now().Add(time.Hour)
@@ -181,7 +181,7 @@ func TestLeaderChangeAlwaysAbortsConcurrentWrite(t *testing.T) {
 
 // AbortWrites must fail the waiters, but not close a previously bound connection that has since
 // been reused for another request.
-func TestAbortingWritesLeavesOtherConnectionsOpen(t *testing.T) {
+func TestLeaderChangeLeavesUnrelatedConnectionsOpen(t *testing.T) {
 	t.Parallel()
 	p := newTestPool(idleBackend(t), testLimits(1))
 	deadline := time.Now().Add(time.Hour)

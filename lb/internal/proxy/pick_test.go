@@ -28,10 +28,10 @@ func TestRetriedWriteGoesOnlyToLeaderThatDeduplicates(t *testing.T) {
 		x.dedup.inDoubt = tt.inDoubt
 
 		if got := x.pickBackend(v) != nil; got != tt.wantLeader {
-			t.Errorf("case %+v: write is sent to the leader: got %v, want %v", tt, got, tt.wantLeader)
+			t.Errorf("case %+v: write routed to the leader = %v, want %v", tt, got, tt.wantLeader)
 		}
 		if want := tt.canUseSeq && tt.deduplicates; x.dedup.enabled != want {
-			t.Errorf("case %+v: write has a sequence number: got %v, want %v", tt, x.dedup.enabled, want)
+			t.Errorf("case %+v: deduplication enabled = %v, want %v", tt, x.dedup.enabled, want)
 		}
 	}
 }

@@ -162,7 +162,7 @@ func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 			t.Fatalf("the client would be told that its write was rejected, but it may have been executed: %+v", s)
 		}
 		if !s.InDoubt() && (stillInDoubt || !settled && a.Uncertain()) {
-			t.Fatalf("InDoubt = false for a write that may have been executed: %+v", s)
+			t.Fatalf("the write may have been executed, but is not marked InDoubt: %+v", s)
 		}
 	})
 }

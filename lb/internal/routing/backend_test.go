@@ -8,7 +8,7 @@ func TestBackendIsNoLongerMarkedHungOnceItResponds(t *testing.T) {
 	wantHung := func(want bool) {
 		t.Helper()
 		if o.hung.Load() != want {
-			t.Errorf("backend is marked as hung: got %v, want %v", !want, want)
+			t.Errorf("backend's hung flag = %v, want %v", !want, want)
 		}
 	}
 

@@ -119,7 +119,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 
 // Requests should fail immediately only if an unrelated cluster has replaced the served one.
 // Otherwise they are held.
-func TestRequestsFailFastOnlyIfUnrelatedClusterTakesOver(t *testing.T) {
+func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 	t.Parallel()
 	addrs := []Address{testAddr("a"), testAddr("b"), testAddr("c")}
 	for spec, want := range map[string]bool{
@@ -137,7 +137,7 @@ func TestRequestsFailFastOnlyIfUnrelatedClusterTakesOver(t *testing.T) {
 
 		served := clusterChoice{clusterState: groupByCluster([]nodeReport{parseReport("c=Z<X!c")})[0], final: true}
 		if got := served.replacedReason(addrs, reports, groupByCluster(reports)); (got != "") != want {
-			t.Errorf("health reports %q: replacedReason() = %q; cluster should count as replaced: %t", spec, got, want)
+			t.Errorf("with nodes %q, replacedReason() = %q, want non-empty = %t", spec, got, want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 
 // Reports have the form "LEADER@TERM". A trailing "?" means that the node is not receiving appends
 // from that leader.
-func TestLeaderIsInferredFromHighestTerm(t *testing.T) {
+func TestFollowerWithHighestTermIdentifiesLeader(t *testing.T) {
 	t.Parallel()
 	for spec, want := range map[string]string{
 		"":                 "",
@@ -35,7 +35,7 @@ func TestLeaderIsInferredFromHighestTerm(t *testing.T) {
 			got = fmt.Sprintf("%s@%d", reports[i].report.Leader.ID, reports[i].report.Term)
 		}
 		if got != want {
-			t.Errorf("follower reports %q: inferred leader = %q, want %q", spec, got, want)
+			t.Errorf("with followers reporting %q, inferred leader = %q, want %q", spec, got, want)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Every state other than StateUp must come with a reason.
-func TestNodeStateIncludesReasonUnlessNodeIsUp(t *testing.T) {
+func TestUnhealthyNodeStatesIncludeAReason(t *testing.T) {
 	t.Parallel()
 	hung := &Backend{}
 	hung.Outlier.MarkHung(0)

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 )
 
-func TestPlaintextHealthReportCannotMakeHostTrusted(t *testing.T) {
+func TestHostsDiscoveredWithoutTLSNeedNodeCertificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	node := certs.Host{Kind: certs.Node, Name: "n2", Addresses: []string{"127.0.0.1"}}
@@ -56,7 +56,7 @@ func TestPlaintextHealthReportCannotMakeHostTrusted(t *testing.T) {
 
 			_, err := sendProbe(t.Context(), be, true, healthcheck.PathPrimary, time.Minute)
 			if got := err == nil; got != tt.want {
-				t.Errorf("backend's certificate is trusted: got %v, want %v (error: %v)", got, tt.want, err)
+				t.Errorf("backend certificate accepted = %v, want %v (error: %v)", got, tt.want, err)
 			}
 		})
 	}
@@ -87,10 +87,10 @@ func TestBalancerUsesPlaintextOnlyIfNodeAcceptsIt(t *testing.T) {
 			release()
 			r.wg.Wait()
 			if got := r.View().Leader() != nil; got != want {
-				t.Errorf("plaintext writes are routed to the node: got %v, want %v", got, want)
+				t.Errorf("node chosen for plaintext writes = %v, want %v", got, want)
 			}
 			if got := len(r.View().Readers) > 0; got != want {
-				t.Errorf("plaintext reads are routed to the node: got %v, want %v", got, want)
+				t.Errorf("node chosen for plaintext reads = %v, want %v", got, want)
 			}
 		})
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestNodeHealthDeterminesWhereReadsAndWritesGo(t *testing.T) {
+func TestRoutingDependsOnNodeHealth(t *testing.T) {
 	t.Parallel()
 	up := func(http string, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: true, Backend: &Backend{}}
@@ -111,12 +111,12 @@ func TestLeaderReceivesWritesAsSoonAsItIsElected(t *testing.T) {
 			t.Errorf("%s: leader = %q, want %q", name, got.Name(), c.want.Name())
 		}
 		if c.v.LeaderPending != c.pending {
-			t.Errorf("%s: leader is elected but not yet ready: got %v, want %v", name, c.v.LeaderPending, c.pending)
+			t.Errorf("%s: LeaderPending = %v, want %v", name, c.v.LeaderPending, c.pending)
 		}
 	}
 
 	if sameRouting(elected, claimed) {
-		t.Error("sameRouting reports no change after the new leader became ready, so queued writes would not wake")
+		t.Error("sameRouting() = true after the new leader became ready, want false")
 	}
 }
 
@@ -147,7 +147,7 @@ func TestBalancerDetectsThatBackendIsNoLongerPrimary(t *testing.T) {
 		"removed, and another primary":  {[]Node{other(1, 0, true)}, true},
 	} {
 		if got := newView(c.nodes, nil).IsFormerPrimary(be); got != c.want {
-			t.Errorf("%s: backend counts as a former primary: got %v, want %v", name, got, c.want)
+			t.Errorf("%s: IsFormerPrimary() = %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -203,7 +203,7 @@ func TestHungBackendIsLastResort(t *testing.T) {
 	}
 }
 
-func TestNodeHealthDeterminesWhetherPendingReadFailsOver(t *testing.T) {
+func TestPendingReadFailsOverFromUnhealthyNode(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		current Node // the backend on which the read is pending
@@ -219,14 +219,14 @@ func TestNodeHealthDeterminesWhetherPendingReadFailsOver(t *testing.T) {
 		c.current.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
 		if got := newView([]Node{c.current, other}, nil).ShouldMoveRead(be); got != c.want {
-			t.Errorf("%s: pending read fails over: got %v, want %v", name, got, c.want)
+			t.Errorf("%s: ShouldMoveRead() = %v, want %v", name, got, c.want)
 		}
 	}
 }
 
 // Reads outside the node API go to the backend with the fewest requests in flight, with ties broken
 // round robin.
-func TestReadsOfCustomRoutesPreferLeastBusyBackend(t *testing.T) {
+func TestCustomRoutesSendReadsToLeastBusyBackend(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
 	for _, busy := range []int64{2, 1, 5, 1} {
@@ -243,7 +243,7 @@ func TestReadsOfCustomRoutesPreferLeastBusyBackend(t *testing.T) {
 
 	for _, i := range []int{1, 3} {
 		if got := counts[nodes[i].Backend]; got != 4 {
-			t.Errorf("backend %d, one of the two least busy, received %d of 8 reads, want 4", i, got)
+			t.Errorf("lightly loaded backend %d received %d of 8 reads, want 4", i, got)
 		}
 	}
 }
@@ -274,7 +274,7 @@ func TestLeaderlessPeriodEndsWhenNewLeaderAcceptsWrites(t *testing.T) {
 		v = next
 
 		if got, want := v.LeaderSince.Sub(start), time.Duration(c.leaderSince)*time.Second; got != want {
-			t.Errorf("step %d: the leader took over %v after the start, want %v", i+1, got, want)
+			t.Errorf("step %d: the leader's start time = %v, want %v", i+1, got, want)
 		}
 		if want := time.Duration(c.gap) * time.Second; v.LeaderGap != want {
 			t.Errorf("step %d: time without a leader = %v, want %v", i+1, v.LeaderGap, want)

@@ -33,7 +33,7 @@ func FuzzReadSession(f *testing.F) {
 			t.Errorf("%q: session ID = %q, want 32 hex digits", body, s.id)
 		}
 		if s.slots == 0 || s.slots > maxSlots {
-			t.Errorf("%q: slots = %d, want 1 to %d", body, s.slots, maxSlots)
+			t.Errorf("%q: session slots = %d, want 1 to %d", body, s.slots, maxSlots)
 		}
 		if s.timeout < time.Millisecond || s.timeout%time.Millisecond != 0 {
 			t.Errorf("%q: timeout = %v, want a positive whole number of milliseconds", body, s.timeout)

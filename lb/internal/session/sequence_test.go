@@ -39,7 +39,7 @@ func TestConcurrentWritesNeverShareSequenceNumber(t *testing.T) {
 					t.Errorf("sequence number %d was granted while another write was using its session slot", seq.Number)
 				}
 				if prev := newest[slot].Swap(seq.Number); prev >= seq.Number {
-					t.Errorf("got sequence number %d, want more than %d, the previous one in the same session slot", seq.Number, prev)
+					t.Errorf("a session slot issued sequence number %d after %d, want increasing numbers", seq.Number, prev)
 				}
 				held[slot].Store(false)
 				seq.Release()
@@ -53,7 +53,7 @@ func TestConcurrentWritesNeverShareSequenceNumber(t *testing.T) {
 	}
 }
 
-func TestInvalidatingSessionWakesQueuedWrites(t *testing.T) {
+func TestQueuedWritesWakeWhenSessionIsInvalidated(t *testing.T) {
 	t.Parallel()
 	m := newTestManager(1)
 	m.Acquire()

@@ -10,7 +10,7 @@ import (
 
 // A crashing backend closes its connections first, and may accept a new one before it stops
 // listening. The new client's first bytes must not be sent there, or they would be lost.
-func TestBackendCrashDoesNotLoseClientData(t *testing.T) {
+func TestTCPProxyHoldsDataWhileBackendMayBeCrashing(t *testing.T) {
 	backend := new(routing.Backend)
 	(&link{backend: backend, start: time.Now().Add(-time.Minute)}).setCloseReason(ByBackend)
 	lastClose := backend.LastClose.Load()
