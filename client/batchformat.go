@@ -3,6 +3,7 @@ package client
 import (
 	"encoding/json"
 	"net/http"
+	"strconv"
 	"strings"
 )
 
@@ -29,14 +30,18 @@ func (f readFormat) combine(calls []*batchedCall) request {
 }
 
 func (readFormat) split(resp response, calls []*batchedCall) error {
-	var p page
-	if err := json.Unmarshal(resp.body, &p); err != nil {
-		return unexpectedResponse("no JSON")
+	all, ok := scanItems(string(resp.body), len(calls))
+	if !ok {
+		var p page
+		if err := json.Unmarshal(resp.body, &p); err != nil {
+			return unexpectedResponse("no JSON")
+		}
+		all = p.Items
 	}
 
-	byKey := make(map[string][]wireItem, len(p.Items))
-	for i, w := range p.Items {
-		byKey[w.Key+string(w.KeyBytes)] = p.Items[i : i+1]
+	byKey := make(map[string][]wireItem, len(all))
+	for i, w := range all {
+		byKey[w.Key+string(w.KeyBytes)] = all[i : i+1]
 	}
 	for _, call := range calls {
 		if items, ok := byKey[call.op.key]; ok {
@@ -44,6 +49,44 @@ func (readFormat) split(resp response, calls []*batchedCall) error {
 		}
 	}
 	return nil
+}
+
+// scanItems is a fast path that decodes a read response with about n items, exactly as nodes format
+// it. It returns false for anything else, including keys or values that are not UTF-8.
+func scanItems(body string, n int) ([]wireItem, bool) {
+	// field consumes prefix and the string that follows it. The escapes that nodes use mean the same
+	// in Go as in JSON.
+	field := func(prefix string, dst *string) bool {
+		rest, ok := strings.CutPrefix(body, prefix)
+		if !ok {
+			return false
+		}
+		quoted, err := strconv.QuotedPrefix(rest)
+		if err != nil {
+			return false
+		}
+
+		text, _ := strconv.Unquote(quoted) // already validated
+		*dst = strings.Clone(text)         // so that one value does not keep the whole response alive
+		body = rest[len(quoted):]
+		return true
+	}
+
+	items := make([]wireItem, 0, n)
+	for opening := `{"items":[{"key":`; body != "]}\n"; opening = `,{"key":` {
+		var w wireItem
+		if !field(opening, &w.Key) {
+			return nil, false
+		}
+		missing := strings.HasPrefix(body, `,"found":false`)
+		if !missing && (!field(`,"found":true,"value":`, &w.Value) || !field(`,"etag":`, &w.ETag)) {
+			return nil, false
+		}
+
+		_, body, _ = strings.Cut(body, "}") // skip the fields that Get does not return
+		items = append(items, w)
+	}
+	return items, true
 }
 
 // writeFormat batches writes with POST /kv/batch.

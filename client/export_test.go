@@ -7,8 +7,11 @@ import (
 	"time"
 )
 
+type WireItem = wireItem
+
 var (
 	DialFirst      = dialFirst
+	ScanItems      = scanItems
 	ScanPutResults = scanPutResults
 )
 
