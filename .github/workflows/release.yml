@@ -18,6 +18,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          check-latest: true # the runner's preinstalled Go may lack security fixes
           cache: false
       - name: Check that the tag matches the version
         run: test "$GITHUB_REF_NAME" = "v$(cat internal/program/buildinfo/VERSION)"
