@@ -1,0 +1,39 @@
+version: 2
+
+updates:
+  - package-ecosystem: gomod
+    directories: [/, /bench/compare, /test/browser, /tools]
+    schedule:
+      interval: monthly
+    allow:
+      # Include indirect dependencies, since go.mod marks tools as indirect.
+      - dependency-type: all
+    ignore:
+      # Upgrade raft by hand; see "Why wrap hashicorp/raft?" in ARCHITECTURE.md.
+      - dependency-name: github.com/hashicorp/raft
+      # These versions lack the compat package, which raft and raft-boltdb import.
+      - dependency-name: github.com/hashicorp/go-metrics
+        versions: [">= 0.7.0"]
+    # bench/compare and test/browser import the root module, so they must be updated with it.
+    groups:
+      go:
+        patterns: ["*"]
+    commit-message:
+      prefix: deps
+
+  - package-ecosystem: pip
+    directory: /client/python
+    schedule:
+      interval: monthly
+    commit-message:
+      prefix: deps
+
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
+    groups:
+      actions:
+        patterns: ["*"]
+    commit-message:
+      prefix: ci
