@@ -28,7 +28,7 @@ down: build ## stop your running cluster, even if it was started from another ch
 
 # Libraries with concurrent code: node, and those that import sync. "make race-short" runs their short tests.
 IMPORTS_SYNC := {{range .Imports}}{{if eq . "sync"}}{{$$.ImportPath}}{{end}}{{end}}
-CONCURRENT = ./node $(shell $(GO) list -f '$(IMPORTS_SYNC)' ./lb/... ./node/... ./internal/... ./healthcheck ./client)
+CONCURRENT = ./node ./test/netfault $(shell $(GO) list -f '$(IMPORTS_SYNC)' ./lb/... ./node/... ./internal/... ./healthcheck ./client)
 
 # Most tests spend their time waiting, so run more of them in parallel than there are CPUs.
 GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -p=4 -parallel=4 -exec="'$(CURDIR)/test/tmpfs.sh'"

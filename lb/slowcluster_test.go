@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/netfault"
 	"github.com/valyala/fasthttp"
 )
 
@@ -26,9 +27,9 @@ func configWithDefaultTimeouts(nodes ...*fakeNode) lb.Config {
 }
 
 // addRelays puts both of n's ports behind relays and returns the network that controls them.
-func addRelays(t *testing.T, n *fakeNode) *relay.Network {
+func addRelays(t *testing.T, n *fakeNode) *netfault.Network {
 	t.Helper()
-	network := relay.New(func(string) bool { return false })
+	network := netfault.New(func(string) bool { return false })
 	t.Cleanup(network.Close)
 	ports := harness.FreePorts(t, 2)
 	network.Add(n.id, relay.Clients, ports[0], n.http)

@@ -42,6 +42,8 @@ type Profile struct {
 	// Service, if non-nil, replaces the built-in reads and writes. The caller is then responsible
 	// for verifying the data.
 	Service Service `json:"-"`
+	// Wake, if non-nil, makes an idle writer send an extra request for each value received.
+	Wake <-chan struct{} `json:"-"`
 }
 
 // A Service generates load for an application that has its own routes. Each method call sends one
@@ -72,7 +74,6 @@ type Load struct {
 	client   noretry.Client
 	prefix   string
 	writers  []*writer
-	burst    chan struct{} // wakes an idle writer so that it sends its next request early
 	stop     chan struct{}
 	stopOnce sync.Once
 	wg       sync.WaitGroup
@@ -105,7 +106,6 @@ func Start(addr string, tlsConfig *tls.Config, p Profile) *Load {
 		Profile:     p,
 		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: tlsConfig, Token: p.Token},
 		lastSuccess: time.Now(),
-		burst:       make(chan struct{}),
 		stop:        make(chan struct{}),
 		prefix:      fmt.Sprintf(KeyPrefix+"%08x-", rand.Uint32()),
 	}
@@ -113,7 +113,7 @@ func Start(addr string, tlsConfig *tls.Config, p Profile) *Load {
 	for i := range p.Writers {
 		w := &writer{}
 		l.writers = append(l.writers, w)
-		l.wg.Go(func() { l.pace(i, p.Writers, l.burst, func() { l.write(i, w) }) })
+		l.wg.Go(func() { l.pace(i, p.Writers, p.Wake, func() { l.write(i, w) }) })
 	}
 
 	read := l.read
@@ -127,16 +127,6 @@ func Start(addr string, tlsConfig *tls.Config, p Profile) *Load {
 		l.wg.Go(func() { l.pace(i, p.Readers, nil, read) })
 	}
 	return l
-}
-
-// Burst wakes up to n idle writers immediately. Use it to make sure that some writes are in flight.
-func (l *Load) Burst(n int) {
-	for range n {
-		select {
-		case l.burst <- struct{}{}:
-		default:
-		}
-	}
 }
 
 // pace calls request at this client's share of the total rate until the load is stopped. Each value

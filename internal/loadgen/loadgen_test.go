@@ -132,12 +132,14 @@ func TestLoadGeneratorIgnoresRateLimitDuringBurst(t *testing.T) {
 	t.Parallel()
 	srv := httptest.NewServer(&fakeStore{keys: map[string]item{}})
 	defer srv.Close()
-	l := loadgen.Start(strings.TrimPrefix(srv.URL, "http://"), nil, loadgen.Profile{Writers: 200, Rate: 1})
+
+	wake := make(chan struct{})
+	close(wake) // wakes the writers continuously
+	l := loadgen.Start(strings.TrimPrefix(srv.URL, "http://"), nil, loadgen.Profile{Writers: 200, Rate: 1, Wake: wake})
 	defer l.StopClients()
 
 	// At one request per second, fewer than 100 writes would be sent before this times out.
 	harness.Until(t, "500 acknowledged writes", func() bool {
-		l.Burst(100)
 		return l.Total().Acked >= 500
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/dengine/dengine/internal/loadgen/noretry"
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/netfault"
 )
 
 // etcdModule is the directory of a separate module that keeps etcd out of dengine's dependencies.
@@ -52,7 +53,7 @@ func buildEtcd(t harness.T, root string) string {
 type etcd struct {
 	t       harness.T
 	members []*harness.Process
-	net     *relay.Network // nil unless the fault needs relays
+	net     *netfault.Network // nil unless the fault needs relays
 }
 
 // startEtcd starts the members and the client adapter. The returned target points at the adapter.
@@ -70,7 +71,7 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 
 	e := &etcd{t: t}
 	if s.Fault.Options.Relays {
-		e.net = relay.New(func(string) bool { return false }) // faults that use relays never kill a member
+		e.net = netfault.New(func(string) bool { return false }) // faults that use relays never kill a member
 		e.net.ReadCaller = etcdCallers(peerPorts)
 		t.Cleanup(e.net.Close)
 	}

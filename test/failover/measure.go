@@ -80,6 +80,8 @@ func Measure(t harness.T, s Setup) Row {
 	}
 
 	disk := startDiskProbe(t, tgt.dir)
+	wake := make(chan struct{})
+	s.Load.Wake = wake
 	s.Load.Service = tgt.service
 	l = loadgen.Start(tgt.addr, tgt.tls, s.Load)
 	WaitForWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
@@ -87,7 +89,7 @@ func Measure(t harness.T, s Setup) Row {
 	var attempts []attempt
 	cpu := procstat.ReadMachineTime()
 	for i := range s.Attempts {
-		a := runAttempt(t, l, sys, disk, s.Fault, s.Settle)
+		a := runAttempt(t, l, wake, sys, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
 		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
 			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.recovery.Round(time.Millisecond))
@@ -163,11 +165,13 @@ func appendViolations(t harness.T, violations []loadgen.Violation, l *loadgen.Lo
 }
 
 // runAttempt injects and heals the fault once.
-func runAttempt(t harness.T, l *loadgen.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
+func runAttempt(
+	t harness.T, l *loadgen.Load, wake chan<- struct{}, sys system, disk *diskProbe, f Fault, settle time.Duration,
+) (a attempt) {
 	inject, heal := sys.prepare(f)
 	l.Sample() // start a new measurement window
 	time.Sleep(leadTime)
-	l.Burst(burstWrites)
+	burst(wake)
 	inject()
 	time.Sleep(f.Duration)
 
@@ -188,6 +192,16 @@ func runAttempt(t harness.T, l *loadgen.Load, sys system, disk *diskProbe, f Fau
 		logStall(t, d.cluster, window.StallStart, a.stall)
 	}
 	return a
+}
+
+// burst wakes up to burstWrites idle writers, so that some writes are in flight during the fault.
+func burst(wake chan<- struct{}) {
+	for range burstWrites {
+		select {
+		case wake <- struct{}{}:
+		default:
+		}
+	}
 }
 
 // logMargin is how much context logStall prints on either side of a stall.

@@ -16,6 +16,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/test/netfault"
 )
 
 // WaitTimeout is how long tests wait for a condition to become true. It is deliberately generous to
@@ -43,7 +44,7 @@ type Options struct {
 	// still accept plaintext connections.
 	TLS bool
 
-	// Relays routes all connections to the nodes, including the balancer's, through a relay.Network
+	// Relays routes all connections to the nodes, including the balancer's, through Cluster.Net
 	// so that they can be cut or delayed. It cannot be combined with TLS, because the relays
 	// inspect each connection to identify the calling node.
 	Relays bool
@@ -71,12 +72,12 @@ type Cluster struct {
 	T        T
 	Nodes    []*Process
 	Guests   []*Process
-	Net      *relay.Network // nil unless Options.Relays is set
-	LB       *Process       // nil if Options.NoLB is set
-	Frontend string         // the balancer's client-facing host:port
-	Admin    string         // the balancer's admin host:port
-	TLS      *tls.Config    // for the balancer's clients; nil unless Options.TLS is set
-	Certs    string         // certificate directory; empty unless Options.TLS is set
+	Net      *netfault.Network // nil unless Options.Relays is set
+	LB       *Process          // nil if Options.NoLB is set
+	Frontend string            // the balancer's client-facing host:port
+	Admin    string            // the balancer's admin host:port
+	TLS      *tls.Config       // for the balancer's clients; nil unless Options.TLS is set
+	Certs    string            // certificate directory; empty unless Options.TLS is set
 
 	client *http.Client
 	store  *certs.Store // provides the trusted CAs
@@ -217,7 +218,7 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 		t.Fatal("Options.Relays cannot be combined with Options.TLS: relays would be unable to identify the calling node")
 	}
 	ports := FreePorts(t, 3*len(all))
-	c.Net = relay.New(func(node string) bool {
+	c.Net = netfault.New(func(node string) bool {
 		return slices.ContainsFunc(all, func(p *Process) bool { return p.Name == node && p.wasKilled() })
 	})
 

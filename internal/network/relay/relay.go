@@ -165,7 +165,7 @@ func (r *relay) resetConns(node string) {
 	defer r.mu.Unlock()
 	for f := range r.flows {
 		if node == "" || node == r.to.node || node == f.caller {
-			f.cancel(errLost)
+			f.cancel(net.ErrClosed)
 		}
 	}
 }
@@ -218,13 +218,13 @@ func (r *relay) forward(c net.Conn) {
 	r.mu.Unlock()
 
 	r.wg.Go(func() {
-		err := r.pump(ctx, c, upstream, Link{to.node, caller})
+		err := r.pump(ctx, c, upstream, Link{to.node, caller}, caller)
 		if r.nodeDied() {
 			r.disconnect() // do this first, so that a caller who sees the connection close finds the port closed too
 		}
 		cancel(err)
 	})
-	err = r.pump(ctx, upstream, in, Link{caller, to.node}, Link{Dialled(caller), to.node})
+	err = r.pump(ctx, upstream, in, Link{caller, to.node}, caller)
 	cancel(err)
 
 	r.mu.Lock()
@@ -232,16 +232,14 @@ func (r *relay) forward(c net.Conn) {
 	r.mu.Unlock()
 }
 
-// pump copies from src to dst, subject to the faults on links, and returns io.EOF when src closes.
+// pump copies from src to dst, subject to the faults on l, and returns io.EOF when src closes.
 // The faults delay the EOF just as they do data.
-func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ...Link) error {
+func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, l Link, caller string) error {
 	buf := make([]byte, bufferSize)
 	for {
 		n, readErr := src.Read(buf)
-		for _, l := range links {
-			if err := r.net.applyFaults(ctx, l); err != nil {
-				return err
-			}
+		if err := r.net.Gate(ctx, l, caller); err != nil {
+			return err
 		}
 
 		if _, err := dst.Write(buf[:n]); err != nil {

@@ -11,11 +11,12 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/netfault"
 )
 
 // relays intercepts the Raft connections between nodes, with one relay for each ordered pair.
 type relays struct {
-	*relay.Network
+	*netfault.Network
 	addrs []string
 }
 
@@ -45,7 +46,7 @@ func startWithRelays(t *testing.T, n int, configure ...func(*engine.Config)) (*c
 // addRelays puts relays between the nodes. It takes effect the next time they start.
 func (c *cluster) addRelays() relays {
 	c.T.Helper()
-	r := relays{Network: relay.New(func(string) bool { return false })}
+	r := relays{Network: netfault.New(func(string) bool { return false })}
 	for i := range c.Nodes {
 		network := relayedNetwork{relays: make(map[string]string)}
 		for j := range c.Nodes {

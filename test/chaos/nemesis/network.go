@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/netfault"
 )
 
 // cutTwoWay partitions the leader or a follower from the other nodes. It only sometimes cuts off
@@ -98,7 +99,7 @@ func cutOneWay(c *Cluster, r *Random) (string, func()) {
 func blockDials(c *Cluster, r *Random) (string, func()) {
 	leader, followers := c.roles(r)
 	follower := followers[r.IntN(len(followers))]
-	heal := c.Net.Sever(relay.Link{From: relay.Dialled(follower), To: leader.Name})
+	heal := c.Net.Sever(relay.Link{From: netfault.Dialled(follower), To: leader.Name})
 	return withLeader(leader, "kept "+follower+" from connecting to the leader"), heal
 }
 

@@ -1,4 +1,4 @@
-package relay
+package netfault
 
 // Lossy link parameters, exported for tests.
 const (
