@@ -107,12 +107,22 @@ fuzz: ## run every fuzz target for FUZZTIME (10s), then the membership model
 reference: ## regenerate the command, setting and metric pages in docs/reference
 	@$(GOTEST) -run=TestReference ./test/e2e -update
 
-lint: ## check formatting, run the linters and check the macOS build
-	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }
-	$(GO) vet ./...
-	$(GO) -C bench/compare vet ./...
-	$(GO) -C test/browser vet ./...
-	$(GO) tool -modfile=tools/go.mod staticcheck ./...
+# $(call require,PROGRAM,COMMAND) fails if PROGRAM is missing, and suggests COMMAND to install it.
+require = command -v $1 >/dev/null || { echo '$1 is not in PATH; install it with "$2"' >&2; exit 1; }
+
+# Shell scripts are recognized by their extension or their #! line.
+SCRIPTS = $(sort $(shell git ls-files '*.sh'; git grep -lE '^.!/.*[/ ](ba)?sh\b' -- ':(exclude,glob)**/*.*'))
+
+# .github/workflows/ci.yml lists the versions that CI uses.
+lint: ## run golangci-lint, ruff and shellcheck, and check the macOS build
+	@$(call require,golangci-lint,go install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@latest)
+	@$(call require,ruff,pipx install ruff)
+	@$(call require,shellcheck,sudo apt install shellcheck)
+	ruff check --no-cache
+	shellcheck $(SCRIPTS)
+	golangci-lint run
+	cd bench/compare && golangci-lint run
+	cd test/browser && golangci-lint run
 	GOOS=darwin $(GO) vet ./...
 
 

@@ -33,5 +33,6 @@ for program in dengine-node dengine-lb dengine-up; do
 	tool cyclonedx-gomod bin -json -std -noserial -notimestamp -version "$version" -output "dist/$program-$version.cdx.json" "$native/$program"
 done
 deploy/package/licenses.sh >dist/licenses.txt
+# shellcheck disable=SC2094 # find skips the file that is being written
 (cd dist && find . -type f ! -name SHA256SUMS -printf '%P\n' | LC_ALL=C sort | xargs sha256sum >SHA256SUMS)
 cat dist/SHA256SUMS

@@ -17,6 +17,7 @@ copy() {
 	[ ! -e "$destination/$path" ] || return 0
 	install -D -m 644 "$path" "$destination/$path"
 	[[ $path == *.md ]] || return 0
+	# shellcheck disable=SC2013 # link targets contain no spaces
 	for target in $(grep -oP '(\]\(|src=")\K[^)#:"]+(?=[)#"])' "$path"); do
 		copy "$(realpath --no-symlinks --relative-to=. "$(dirname "$path")/$target")"
 	done

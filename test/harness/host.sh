@@ -2,6 +2,8 @@
 #
 # $1 is the host's root directory. It is mounted copy-on-write, with changes kept in memory.
 # $2 is an optional cgroup name. If it is set, the host boots systemd in that cgroup.
+#
+# shellcheck shell=sh
 set -e
 root=$1 group=${2:-}
 

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"os/exec"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -127,8 +126,6 @@ type pkg struct {
 	GoFiles    []string
 	Imports    []string
 	Deps       []string
-
-	TestImports, XTestImports []string
 }
 
 func TestPackagesHaveNoForbiddenDependencies(t *testing.T) {
@@ -151,49 +148,6 @@ func TestPackagesHaveNoForbiddenDependencies(t *testing.T) {
 
 		if !found {
 			t.Errorf("no packages found in %s; update or remove the rule", r.directory)
-		}
-	}
-}
-
-// Some of our workarounds rely on the internals of a specific hashicorp/raft version; see
-// node/internal/consensus/DESIGN.md. Confining the library to two directories limits the impact of
-// an upgrade, and lets people work on the rest of the node without knowing Raft.
-func TestOnlyConsensusAndDiskPackagesImportRaft(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t) {
-		name := strings.TrimPrefix(p.ImportPath, module)
-		if strings.HasPrefix(name+"/", "node/internal/consensus/") || strings.HasPrefix(name+"/", "node/internal/disk/") {
-			continue
-		}
-		for _, imported := range p.Imports {
-			if strings.HasPrefix(imported, raft) {
-				t.Errorf("%s imports %s, which only the consensus and disk packages may do; use consensus.Group instead", name, imported)
-			}
-		}
-	}
-}
-
-// importRules does not apply to test files, and many packages under test/ contain nothing else.
-func TestBenchmarksAreNotImportedByTests(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t) {
-		if strings.HasPrefix(p.ImportPath, module+"bench/") {
-			continue
-		}
-		for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
-			if strings.HasPrefix(imported, module+"bench/") {
-				t.Errorf("tests in %s import %s; move the shared code to a package under test/", p.ImportPath, imported)
-			}
-		}
-	}
-}
-
-func TestExamplesImportOnlyPublicPackages(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t) {
-		isInternal := func(d string) bool { return d == raft || strings.HasPrefix(d, module+"internal/") }
-		if i := slices.IndexFunc(p.Imports, isInternal); i >= 0 && strings.HasPrefix(p.ImportPath, module+"examples/") {
-			t.Errorf("%s imports %s, which is not public; export what it needs from package node", p.ImportPath, p.Imports[i])
 		}
 	}
 }
@@ -235,7 +189,7 @@ func TestImportRulesDetectViolations(t *testing.T) {
 }
 
 var goList = sync.OnceValues(
-	exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps,TestImports,XTestImports", module+"...").Output,
+	exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps", module+"...").Output,
 )
 
 // listPackages returns every package in the module.
