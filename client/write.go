@@ -182,10 +182,10 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 	var conditions, writes []string
 	var keys []string // one per write
 	for _, op := range ops {
-		switch {
-		case op.name == "":
+		switch op.name {
+		case "":
 			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
-		case op.name == "key":
+		case "key":
 			conditions = append(conditions, op.encode())
 		default:
 			writes = append(writes, op.encode())

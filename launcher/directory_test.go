@@ -39,7 +39,7 @@ func TestClusterKeepsItsSizeAndPortsAcrossRestarts(t *testing.T) {
 		cfg.Nodes = 5
 	})
 	c.cancel()
-	c.wait()
+	_ = c.wait()
 
 	for change, wantErr := range map[*launcher.Config]string{
 		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "contains a cluster of 5 nodes, not 3",
@@ -123,8 +123,8 @@ func TestLauncherRemovesStaleTempDirAndSocket(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(userDir, "precious")); err != nil {
 		t.Error("a directory specified with --data-dir was removed")
 	}
-	os.RemoveAll(unrelatedDir)
-	os.RemoveAll(userDir)
+	_ = os.RemoveAll(unrelatedDir)
+	_ = os.RemoveAll(userDir)
 
 	// A running cluster's directory must be left alone.
 	other := startCluster(t, func(cfg *launcher.Config) { cfg.TempDir = c.cfg.TempDir })
@@ -132,7 +132,7 @@ func TestLauncherRemovesStaleTempDirAndSocket(t *testing.T) {
 		t.Errorf("a running cluster's directory was removed: %v", err)
 	}
 	other.cancel()
-	other.wait()
+	_ = other.wait()
 }
 
 func TestUnsafeSocketPathIsRejected(t *testing.T) {

@@ -69,6 +69,6 @@ func TestLogsCommandPrintsAndFollowsProcessOutput(t *testing.T) {
 	// Follow mode returns when the cluster stops.
 	go func() { done <- launcher.Logs(t.Context(), textCfg, &harness.Buffer{}, "", 1, true) }()
 	c.cancel()
-	c.wait()
+	_ = c.wait()
 	<-done
 }

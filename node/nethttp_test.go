@@ -148,7 +148,7 @@ func sendRaw(t *testing.T, addr, request string) (net.Conn, *bufio.Reader) {
 	}
 	t.Cleanup(func() { c.Close() })
 
-	c.SetDeadline(time.Now().Add(harness.WaitTimeout))
+	_ = c.SetDeadline(time.Now().Add(harness.WaitTimeout))
 	io.WriteString(c, request)
 	return c, bufio.NewReader(c)
 }
@@ -226,13 +226,13 @@ func TestHandlersCanUseHTTPResponseController(t *testing.T) {
 			return err
 		},
 		"/read-deadline": func(w http.ResponseWriter, r *http.Request) any {
-			http.NewResponseController(w).SetReadDeadline(time.Now().Add(10 * time.Millisecond))
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(10 * time.Millisecond))
 			start := time.Now()
 			_, err := io.ReadAll(r.Body)
 			return errors.Is(err, os.ErrDeadlineExceeded) && time.Since(start) < 25*time.Second
 		},
 		"/write-deadline": func(w http.ResponseWriter, _ *http.Request) any {
-			http.NewResponseController(w).SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
 			_, err := w.Write(make([]byte, 64<<20))
 			return errors.Is(err, os.ErrDeadlineExceeded)
 		},

@@ -99,7 +99,7 @@ func wantCleanedUp(t *testing.T, up *harness.Launcher, pids []int) {
 		}
 	}
 
-	filepath.WalkDir(up.Dir, func(path string, d os.DirEntry, err error) error {
+	_ = filepath.WalkDir(up.Dir, func(path string, d os.DirEntry, err error) error {
 		if err == nil && !d.IsDir() || strings.Contains(path, "dengine-up-") {
 			t.Errorf("temporary file or directory %s was not removed", path)
 		}

@@ -84,7 +84,7 @@ func (u user) up(args ...string) string {
 		cmd.Env = append(os.Environ(), "TMPDIR="+u.dir, "XDG_RUNTIME_DIR="+u.dir)
 		out, err := cmd.CombinedOutput()
 		if err == nil {
-			u.t.Cleanup(func() { u.command("--port-offset", offset, "down").Run() })
+			u.t.Cleanup(func() { _ = u.command("--port-offset", offset, "down").Run() })
 			return offset
 		}
 		if !strings.Contains(string(out), "in use") {
@@ -189,7 +189,9 @@ func TestCommandsOnlyAffectSelectedCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	syscall.Kill(s.PID, syscall.SIGKILL)
+	if err := syscall.Kill(s.PID, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
 	for _, p := range append(s.Nodes, s.Balancer, s.process) {
 		harness.Until(t, "the killed processes to exit", func() bool { return !harness.Alive(p.PID) })
 	}
@@ -253,7 +255,7 @@ func TestSocketDirectoryOfAnotherUserIsRejected(t *testing.T) {
 	if err := os.Rename(other.socketDir(), dir); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.Rename(dir, other.socketDir()) })
+	t.Cleanup(func() { _ = os.Rename(dir, other.socketDir()) })
 	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
 		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
 	}

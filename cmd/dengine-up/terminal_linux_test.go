@@ -63,7 +63,9 @@ func TestStatusCommandRedrawsTerminalInWatchMode(t *testing.T) {
 		}
 
 		harness.Until(t, "the status to refresh", func() bool { return strings.Count(output.String(), "NAME ") >= 2 })
-		watch.Process.Signal(os.Interrupt)
+		if err := watch.Process.Signal(os.Interrupt); err != nil {
+			t.Fatal(err)
+		}
 		if err := watch.Wait(); err != nil {
 			t.Error(err)
 		}

@@ -253,7 +253,9 @@ func TestStatusAndLogsCommandsWorkOnRunningCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	harness.Until(t, "the status to refresh", func() bool { return strings.Count(output.String(), "NAME ") >= 2 })
-	watch.Process.Signal(os.Interrupt)
+	if err := watch.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
 	if err := watch.Wait(); err != nil {
 		t.Errorf("`status --watch` exited with %v after Ctrl-C, want exit code 0", err)
 	}
@@ -361,7 +363,9 @@ func TestDisconnectingFromControlSocketDoesNotAffectCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	harness.Until(t, "a log line", func() bool { return strings.Contains(output.String(), " info ") })
-	follow.Process.Signal(os.Interrupt)
+	if err := follow.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
 	if err := follow.Wait(); err != nil {
 		t.Errorf("`logs -f` exited with %v after Ctrl-C, want exit code 0", err)
 	}

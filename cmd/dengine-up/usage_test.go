@@ -33,7 +33,7 @@ func newSession(t *testing.T) *session {
 	t.Cleanup(func() {
 		sockets := fmt.Sprintf("/tmp/dengine-%d%s", os.Getuid(), suffix)
 		s.run(0, `for s in `+sockets+`/*.*.*; do dengine-up --socket "$s" down; done`)
-		os.RemoveAll(sockets)
+		_ = os.RemoveAll(sockets)
 	})
 	return s
 }

@@ -126,7 +126,7 @@ func Cleanup() {
 	for _, b := range []*builder{releaseBuild, faultsBuild} {
 		b.once.Do(func() { b.err = errors.New("the built programs have been deleted") })
 		if b.dir != "" {
-			os.RemoveAll(b.dir)
+			_ = os.RemoveAll(b.dir)
 		}
 	}
 }

@@ -127,9 +127,10 @@ func TestTLSConnectionIsKeptAlive(t *testing.T) {
 
 	for i := range 300 {
 		request, want := quickGet, "quick"
-		if i%3 == 1 {
+		switch i % 3 {
+		case 1:
 			request, want = waitGet, "at once"
-		} else if i%3 == 2 {
+		case 2:
 			request, want = putAbc, "served /put abc"
 		}
 

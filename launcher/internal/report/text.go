@@ -80,7 +80,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	if b := s.Balancer; b != nil {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t-\t%d\n", b.Name, b.Kind, b.HTTP, b.Admin, b.PID)
 	}
-	table.Flush()
+	_ = table.Flush()
 
 	retention := "kept"
 	if s.Temporary {
@@ -135,7 +135,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		stopCommand += "   (or Ctrl-C here)"
 	}
 	row("stop the cluster", stopCommand)
-	table.Flush()
+	_ = table.Flush()
 	fmt.Fprintln(b)
 }
 
@@ -183,7 +183,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 		fmt.Fprintf(table, "%s\t%s\t%s\t-\t%s\t%s\t%s\n", b.Name, b.Kind, b.Describe(), b.HTTP, formatPID(b.PID), formatUptime(b.Status))
 		colours = append(colours, processColour(b.Status, b.Ready))
 	}
-	table.Flush()
+	_ = table.Flush()
 
 	// Apply colours after layout, or tabwriter would count the escape codes towards the column
 	// widths.

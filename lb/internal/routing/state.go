@@ -83,10 +83,10 @@ type loggedCondition struct {
 
 // shouldLog reports whether c warrants a new log line.
 func (l loggedCondition) shouldLog(c Condition, now time.Time) bool {
-	switch {
-	case c.State == l.condition.State:
+	switch c.State {
+	case l.condition.State:
 		return c.Reason != l.condition.Reason && now.Sub(l.loggedAt) >= reasonInterval
-	case c.State == StateUp, c.State == StateDown:
+	case StateUp, StateDown:
 		return true
 	}
 	return now.Sub(c.Since) >= logDelay

@@ -108,7 +108,7 @@ func TestPartlySavedVoteNeverGoesToWrongCandidate(t *testing.T) {
 					t.Fatal(err)
 				}
 				f(tr)
-				r.Shutdown().Error()
+				_ = r.Shutdown().Error()
 			}
 
 			run(s, func(tr *raft.InmemTransport) {

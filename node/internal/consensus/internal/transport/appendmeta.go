@@ -21,8 +21,7 @@ const metaHeaderSize = 1 + 8
 
 // metaField returns a pointer to the field of req that carries the metadata.
 func metaField(req *raft.AppendEntriesRequest) *[]byte {
-	//lint:ignore SA1019 the field is free because it is deprecated
-	return &req.Leader
+	return &req.Leader //nolint:staticcheck // the field is free because it is deprecated
 }
 
 // parseAppendMeta returns req's metadata, or the zero value if it has none.
