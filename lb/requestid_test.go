@@ -67,7 +67,7 @@ func TestAccessLogListsFailedAttempts(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		for _, line := range bytes.Split(log, []byte("\n")) {
+		for line := range bytes.SplitSeq(log, []byte("\n")) {
 			var l struct {
 				ID, Trace, Backend string
 				Attempts           int

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -25,9 +26,7 @@ type probeHandler func(w http.ResponseWriter, r *http.Request) (seen any)
 // sizes. A size of 0 flushes instead.
 func writeChunks(status int, header http.Header, sizes ...int) probeHandler {
 	return func(w http.ResponseWriter, r *http.Request) any {
-		for name, values := range header {
-			w.Header()[name] = values
-		}
+		maps.Copy(w.Header(), header)
 		w.WriteHeader(status)
 		w.Header().Set("Too-Late", "1")
 		w.Header().Set("Content-Length", "1")

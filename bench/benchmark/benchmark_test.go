@@ -151,8 +151,8 @@ func TestBenchmarkReportsMedianOfEveryMetric(t *testing.T) {
 	t.Parallel()
 	var s benchmark.Sample
 	fields := reflect.ValueOf(&s).Elem()
-	for i := range fields.NumField() {
-		if f := fields.Field(i); f.CanFloat() {
+	for _, f := range fields.Fields() {
+		if f.CanFloat() {
 			f.SetFloat(1.23456)
 		} else {
 			f.SetInt(3)

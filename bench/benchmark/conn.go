@@ -57,12 +57,12 @@ func (c *conn) consume(b []byte, minBody int) (complete bool, leftover []byte, e
 			c.header = append(c.header, b...)
 			header = c.header
 		}
-		end := bytes.Index(header, []byte("\r\n\r\n"))
-		if end < 0 {
+		head, body, ok := bytes.Cut(header, []byte("\r\n\r\n"))
+		if !ok {
 			return false, nil, c.bufferHeader(header)
 		}
 
-		if c.remaining, err = bodyLength(header[:end]); err != nil {
+		if c.remaining, err = bodyLength(head); err != nil {
 			return false, nil, err
 		}
 		if c.remaining < minBody {
@@ -70,7 +70,7 @@ func (c *conn) consume(b []byte, minBody int) (complete bool, leftover []byte, e
 		}
 
 		// b may alias c.header, but it is consumed before the next write to that buffer.
-		b, c.header = header[end+len("\r\n\r\n"):], c.header[:0]
+		b, c.header = body, c.header[:0]
 	}
 
 	if len(b) < c.remaining {

@@ -31,12 +31,7 @@ func TestChildProcessesExitWhenLauncherIsKilled(t *testing.T) {
 
 	up.Signal(syscall.SIGKILL)
 	harness.Until(t, "all processes to exit", func() bool {
-		for _, pid := range pids {
-			if harness.Alive(pid) {
-				return false
-			}
-		}
-		return true
+		return !slices.ContainsFunc(pids, harness.Alive)
 	})
 	up.Wait()
 	_, stderr := runCommand(t, up, 1, "status")

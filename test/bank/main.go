@@ -12,6 +12,7 @@ import (
 	"encoding/json"
 	"flag"
 	"io"
+	"maps"
 	"net/http"
 	"strconv"
 	"time"
@@ -52,9 +53,7 @@ func (l *ledger) balance(key string) int {
 
 func (l *ledger) readAll() {
 	l.ReadAll = true
-	for key, value := range l.tx.Scan(l.branch, "") {
-		l.Read[key] = value
-	}
+	maps.Insert(l.Read, l.tx.Scan(l.branch, ""))
 }
 
 func (l *ledger) set(key string, balance int) {

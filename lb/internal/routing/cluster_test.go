@@ -95,7 +95,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var configured []Address
-			for _, addr := range strings.Fields(c.configured) {
+			for addr := range strings.FieldsSeq(c.configured) {
 				configured = append(configured, testAddr(addr))
 			}
 
@@ -104,7 +104,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 				spec, want, _ := strings.Cut(s, " -> ")
 				spec, late := strings.CutPrefix(spec, "late:")
 				var reports []nodeReport
-				for _, text := range strings.Fields(spec) {
+				for text := range strings.FieldsSeq(spec) {
 					reports = append(reports, parseReport(text))
 				}
 
@@ -131,7 +131,7 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 		"a= b= c=":          false,
 	} {
 		var reports []nodeReport
-		for _, text := range strings.Fields(spec) {
+		for text := range strings.FieldsSeq(spec) {
 			reports = append(reports, parseReport(text))
 		}
 

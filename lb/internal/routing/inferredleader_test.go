@@ -23,7 +23,7 @@ func TestFollowerWithHighestTermIdentifiesLeader(t *testing.T) {
 		"n1@5 @6 n1@5 n1@": "n1@5",
 	} {
 		var reports []nodeReport
-		for _, s := range strings.Fields(spec) {
+		for s := range strings.FieldsSeq(spec) {
 			leader, term, _ := strings.Cut(strings.TrimSuffix(s, "?"), "@")
 			r := healthcheck.Report{Following: !strings.HasSuffix(s, "?"), Leader: healthcheck.Leader{ID: leader}}
 			_, _ = fmt.Sscan(term, &r.Term)

@@ -83,7 +83,7 @@ func TestBackendListFollowsClusterMembership(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var configured []Address
-			for _, addr := range strings.Fields(c.configured) {
+			for addr := range strings.FieldsSeq(c.configured) {
 				configured = append(configured, testAddr(addr))
 			}
 

@@ -152,7 +152,7 @@ func checkList(h history.History) string {
 		words := strings.Fields(o.Value)
 		appended[words[len(words)-1]] = true
 	}
-	for _, element := range strings.Fields(longest) {
+	for element := range strings.FieldsSeq(longest) {
 		switch {
 		case seen[element]:
 			return fmt.Sprintf("%s is in the list twice: %s", element, abbreviate(longest))

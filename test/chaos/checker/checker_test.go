@@ -192,7 +192,7 @@ func TestCheckerDetectsInconsistentScans(t *testing.T) {
 
 		n, text := 0, o.Value
 		o.Key, o.Value = "l-", ""
-		for _, p := range strings.Split(text, "/") {
+		for p := range strings.SplitSeq(text, "/") {
 			page := []history.Item{}
 			for _, it := range strings.FieldsFunc(p, func(r rune) bool { return r == ',' }) {
 				value, twice := strings.CutSuffix(it, "x")

@@ -129,7 +129,7 @@ func TestWALReaderReturnsEntriesAsWritten(t *testing.T) {
 	for g := range 4 {
 		readers.Go(func() {
 			r := rand.New(rand.NewPCG(3, uint64(g)))
-			for i := uint64(0); i < n/5; i++ {
+			for i := range uint64(n / 5) {
 				index := n - i
 				if g > 0 {
 					index = 1 + r.Uint64N(n)
