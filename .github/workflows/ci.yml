@@ -22,6 +22,19 @@ jobs:
       # Root is needed to install optional dependencies and to test with network namespaces and full disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
+  race:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/install
+      - run: sudo --preserve-env env "PATH=$PATH" make race-short
+
   lint:
     runs-on: ubuntu-24.04
     timeout-minutes: 15

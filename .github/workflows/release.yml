@@ -31,6 +31,7 @@ jobs:
         run: |
           git clone . "$RUNNER_TEMP/copy"
           sudo --preserve-env env "PATH=$PATH" "$RUNNER_TEMP/copy/.ci/run"
+          sudo --preserve-env env "PATH=$PATH" make -C "$RUNNER_TEMP/copy" race-short
           make lint
       - name: Create a draft release
         env:
