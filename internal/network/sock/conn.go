@@ -1,5 +1,10 @@
 // Package sock reduces the per-request cost of TCP connections. Its system calls never block a
 // thread, and setting a deadline is almost free.
+//
+// Reads and writes use raw system calls because the balancer needs 9 to 14% more CPU per request
+// without them, and serves 7 to 13% fewer reads. This was measured on two cores, with 64 clients
+// and three nodes. To repeat the measurement, make [New] read and write through the plain net.Conn
+// and run "make compare BASE=HEAD".
 package sock
 
 import (
