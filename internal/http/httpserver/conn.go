@@ -76,7 +76,7 @@ type Conn struct {
 
 	// These fields are accessed by other goroutines.
 	aborted   atomic.Bool  // see Exchange.AbortBody
-	idleSince atomic.Int64 // nanoseconds since processStart; 0 during a request
+	idleSince atomic.Int64 // nanoseconds since processStart; 0 during a request or TLS handshake
 	isTunnel  atomic.Bool
 	// freshUntil is the time until which dataIsStale can skip its system call, in
 	// nanoseconds since processStart.

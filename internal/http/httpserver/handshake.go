@@ -90,6 +90,10 @@ func bufferProxyLine(r *bufio.Reader) {
 }
 
 func (c *Conn) handshakeTLS() bool {
+	// The client is about to send a request, so a drain must not close the connection as idle.
+	c.idleSince.Store(0)
+	defer c.setIdle()
+
 	_ = c.socket.SetDeadline(time.Now().Add(c.server.limits.Load().HeaderTimeout))
 	stream, err := certs.Accept(c.socket, c.server.config.TLS, certs.On)
 	if err != nil {

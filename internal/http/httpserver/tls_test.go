@@ -198,3 +198,47 @@ func TestUpgradedConnectionWorksOverTLS(t *testing.T) {
 		t.Errorf("upgraded connection echoed %q, want %q", got, want)
 	}
 }
+
+// A TLS 1.3 client sends its request without waiting for the server to confirm the handshake. If
+// the server had closed the connection by then, the request's outcome would be unknown.
+func TestDrainDoesNotInterruptTLSHandshake(t *testing.T) {
+	t.Parallel()
+	cert, pool := selfSignedCert(t)
+	s := startServer(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.tls = &tls.Config{Certificates: []tls.Certificate{cert}}
+	})
+
+	// Pause the handshake until the drain has closed a connection that was opened later.
+	drain := func(tls.ConnectionState) error {
+		idle := s.dial(t)
+		idle.send(quickGet)
+		idle.wantBodies("quick")
+
+		s.Drain()
+		harness.Eventually(t, "the idle connection to close", func() error {
+			s.HasConn(func(time.Time) bool { return true }) // closes idle connections
+			if open := s.Stats().Open; open > 1 {
+				return fmt.Errorf("%d connections are open", open)
+			}
+			return nil
+		})
+		return nil
+	}
+	c, err := tls.Dial("tcp", s.addr, &tls.Config{RootCAs: pool, ServerName: "x", VerifyConnection: drain})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.SetDeadline(time.Now().Add(harness.WaitTimeout)); err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := io.WriteString(c, quickGet); err != nil {
+		t.Fatalf("sending the request: %v", err)
+	}
+	resp, err := io.ReadAll(c)
+	if err != nil {
+		t.Fatalf("reading the response: %v", err)
+	}
+	wantPrefix(t, "response", string(resp), "HTTP/1.1 200")
+}
