@@ -1,6 +1,9 @@
 # The Go linters that "make lint" runs in every module.
 version: "2"
 
+run:
+  allow-serial-runners: true # wait for another run, such as an editor's, instead of failing
+
 formatters:
   enable: [gofmt]
 

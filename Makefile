@@ -40,13 +40,14 @@ export GORACE ?= atexit_sleep_ms=0
 SLOW := ./test/... ./cmd/... ./node/internal/consensus/sim ./launcher ./examples/... ./bench/...
 QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 
-# The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.
-ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./node/internal/consensus/sim
+# The README's walk-through, the checks that keep the docs and settings consistent, and the main simulator scenarios.
+ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./cmd/dengine-lb ./node/internal/consensus/sim
 ESSENTIAL := \
 	TestREADME \
 	TestReferenceSettingsAreUpToDate \
 	TestReferenceCommandsAreUpToDate \
 	TestReferenceMetricsAreUpToDate \
+	TestEverySettingHasAnEffectOrIsRejected \
 	TestPackagesHaveNoForbiddenDependencies \
 	TestPackagesImportOnlyLowerLayers \
 	TestMarkdownLinksResolve \
