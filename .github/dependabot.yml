@@ -16,6 +16,9 @@ updates:
         versions: [">= 0.7.0"]
     # bench/compare and test/browser import the root module, so they must be updated with it.
     groups:
+      # Updating one of these means reviewing docs/internals/upstream.md, which must not hold up the rest.
+      needs-review:
+        patterns: ["*/raft-wal", "*/go-msgpack/v2", "*/bbolt", "*/fasthttp", "*/go-proxyproto", "*/nfpm/v2"]
       go:
         patterns: ["*"]
     commit-message:
