@@ -1,7 +1,6 @@
 package client_test
 
 import (
-	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -630,7 +629,8 @@ func clientSurvivesFork(f *fixture) {
 // distribution's packages.
 func worksWithGreenThreads(f *fixture, library string) {
 	const python = "/usr/bin/python3"
-	if err := exec.Command(python, "-c", "import "+library).Run(); err != nil {
+	const findModule = "import importlib.util, sys; sys.exit(not importlib.util.find_spec(sys.argv[1]))"
+	if err := exec.Command(python, "-c", findModule, library).Run(); err != nil {
 		harness.Skip(f.t, library, "is not installed: run .ci/install as root")
 	}
 
@@ -642,9 +642,8 @@ func worksWithGreenThreads(f *fixture, library string) {
 		return decide(r, body)
 	})
 
-	ctx, cancel := context.WithTimeout(f.t.Context(), harness.WaitTimeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, f.prefix)
+	// The script enforces its own time limit.
+	cmd := exec.CommandContext(f.t.Context(), python, "-B", "-W", "ignore", "testdata/green.py", library, url, f.prefix)
 	cmd.Env = append(harness.CleanEnv(f.t.TempDir()), "PYTHONPATH=python")
 
 	out, err := cmd.CombinedOutput()

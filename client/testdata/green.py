@@ -1,5 +1,7 @@
 """Tests the client under gevent or eventlet. Run by worksWithGreenThreads in scenarios_test.go."""
 
+import faulthandler
+import signal
 import sys
 
 library, url, prefix = sys.argv[1:]
@@ -9,6 +11,11 @@ if library == "eventlet":
 
 import dengine
 
+# Exit with a traceback after a minute. The clock starts here because importing eventlet alone can
+# take that long in a busy sandbox.
+faulthandler.register(signal.SIGALRM, chain=True)
+signal.alarm(60)
+
 db = dengine.Client(url)
 db.get(prefix)  # leaves an idle connection
 if library == "gevent":  # patch after creating the client, as gunicorn --preload does
@@ -16,7 +23,6 @@ if library == "gevent":  # patch after creating the client, as gunicorn --preloa
     monkey.patch_all()
 
 import os
-import signal
 import socket
 import threading
 import time
