@@ -179,13 +179,15 @@ func (c *client) sendParts(parts ...string) {
 	}
 }
 
-// readBody reads a 200 response and returns its body.
+// readBody reads a 200 response and returns its body. It then renews the connection's deadline, so
+// that a long exchange doesn't time out while it is making progress.
 func (c *client) readBody() string {
 	c.t.Helper()
 	resp, err := fuzzing.ReadResponse(c.in, "GET")
 	if err != nil {
 		c.t.Fatalf("reading response: %v", err)
 	}
+	_ = c.SetDeadline(time.Now().Add(harness.WaitTimeout)) // the next read reports any error
 
 	if resp.Status != 200 {
 		c.t.Fatalf("response status = %d, want 200; body: %.200q", resp.Status, resp.Body)

@@ -112,10 +112,15 @@ func TestEachPipelinedRequestIsAnsweredExactlyOnce(t *testing.T) {
 	for ahead := range 4 {
 		c := s.dial(t)
 		sent := make(chan struct{}, 1+ahead)
+		readerDone := make(chan struct{})
 		wg.Go(func() {
 			defer close(sent)
 			for range numRequests {
-				sent <- struct{}{}
+				select {
+				case sent <- struct{}{}:
+				case <-readerDone:
+					return
+				}
 				if _, err := io.WriteString(c.TCPConn, waitGet); err != nil {
 					t.Error(err)
 					return
@@ -124,6 +129,7 @@ func TestEachPipelinedRequestIsAnsweredExactlyOnce(t *testing.T) {
 		})
 
 		wg.Go(func() {
+			defer close(readerDone)
 			for range sent {
 				c.wantBodies("at once")
 			}
