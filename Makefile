@@ -70,11 +70,10 @@ ESSENTIAL_PATTERN := '^($(subst $() ,|,$(ESSENTIAL)))$$'
 # Tests that cannot run on this machine append a NOT TESTED line to this file.
 test test-slow: export DENGINE_TEST_SKIPS = $(CURDIR)/$(BIN)/skipped-$@.txt
 
-# -benchtime bounds the benchmarks that the allocation tests run.
 test: ## run the unit tests, the main simulator scenarios and the README's commands (3 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(GOTEST) -run=$(ESSENTIAL_PATTERN) $(ESSENTIAL_PACKAGES)
-	@$(GOTEST) -benchtime=2000x $(QUICK)
+	@$(GOTEST) $(QUICK)
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
 test-slow: ## run the tests that "make test" skips (4 minutes)

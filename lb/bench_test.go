@@ -4,9 +4,9 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"net"
-	"strings"
 	"testing"
 	"time"
 
@@ -45,25 +45,29 @@ func TestRequestsDoNotAllocate(t *testing.T) {
 		t.Skip("with the race detector, sync.Pool drops some objects")
 	}
 
-	for name, bench := range map[string]func(*testing.B){
-		"GET":                        BenchmarkProxyGet,
-		"GET over a mux":             BenchmarkProxyGetMuxed,
-		"PUT":                        BenchmarkProxyPut,
-		"PUT with a sequence number": BenchmarkProxyPutWithSequence,
-		"PUT over a mux":             BenchmarkProxyPutMuxed,
+	for name, bc := range map[string]benchCase{
+		"GET":                        {request: smallGet},
+		"GET over a mux":             {request: smallGet, withSequence: true, muxed: true},
+		"PUT":                        {request: smallPut},
+		"PUT with a sequence number": {request: smallPut, withSequence: true},
+		"PUT over a mux":             {request: smallPut, withSequence: true, muxed: true},
 	} {
-		r := testing.Benchmark(bench)
-		if r.N == 0 {
-			t.Errorf("%s: the benchmark failed", name)
-		}
+		t.Run(name, func(t *testing.T) {
+			roundTrip := startBenchCase(t, bc)
+			allowed := 0.0
+			if bc.request == smallPut {
+				allowed = 1 // fasthttp allocates an io.LimitReader after every request with a body
+			}
 
-		allowed := int64(0)
-		if strings.HasPrefix(name, "PUT") {
-			allowed = 1 // fasthttp allocates an io.LimitReader after every request with a body
-		}
-		if n := r.AllocsPerOp(); n > allowed {
-			t.Errorf("%s: %d allocations (%d bytes) per request, want at most %d", name, n, r.AllocedBytesPerOp(), allowed)
-		}
+			// The count includes background work, which adds up when requests are slow. That can
+			// only increase it, so one clean sample is enough.
+			harness.Eventually(t, "a sample without extra allocations", func() error {
+				if n := testing.AllocsPerRun(100, roundTrip); n > allowed {
+					return fmt.Errorf("%v allocations per request, want at most %v", n, allowed)
+				}
+				return nil
+			})
+		})
 	}
 }
 
@@ -72,7 +76,7 @@ const (
 	smallPut = "PUT /kv/username HTTP/1.1\r\nHost: localhost\r\nUser-Agent: bench\r\nContent-Length: 5\r\n\r\nalice"
 )
 
-// benchCase describes the requests that benchmarkProxy sends.
+// benchCase describes the requests to measure.
 type benchCase struct {
 	withSequence bool // assign sequence numbers to writes
 	muxed        bool // send requests over a mux
@@ -80,9 +84,20 @@ type benchCase struct {
 }
 
 func benchmarkProxy(b *testing.B, bc benchCase) {
+	roundTrip := startBenchCase(b, bc)
+	b.ReportAllocs()
+	for b.Loop() {
+		roundTrip()
+	}
+}
+
+// startBenchCase starts and warms up a backend and a balancer. It returns a function that sends one
+// request and reads the response.
+func startBenchCase(t testing.TB, bc benchCase) func() {
+	t.Helper()
 	session := []byte("HTTP/1.1 200 OK\r\nContent-Length: 79\r\n\r\n" +
 		`{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`)
-	addr := rawBackend(b, func(c net.Conn, r *bufio.Reader) {
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		var seqLine, out []byte
 		for {
 			seqLine = seqLine[:0]
@@ -121,9 +136,9 @@ func benchmarkProxy(b *testing.B, bc benchCase) {
 		}
 	})
 
-	cfg, leader := serviceConfig(b, addr), addr
+	cfg, leader := serviceConfig(t, addr), addr
 	if bc.withSequence {
-		n := startNode(b, "n1")
+		n := startNode(t, "n1")
 		n.update(func(r *healthcheck.Report) { r.Deduplicates = true })
 		n.becomeLeader(2)
 		cfg, leader = config(n), "n1"
@@ -134,27 +149,27 @@ func benchmarkProxy(b *testing.B, bc benchCase) {
 	if bc.muxed {
 		lb.AlwaysMux(&cfg)
 	}
-	bal := startBalancer(b, cfg)
-	bal.waitForView(b, 1, leader)
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, leader)
 	if bc.withSequence {
-		bal.waitForSession(b, "open")
+		bal.waitForSession(t, "open")
 	}
 
 	conn, err := net.Dial("tcp", bal.Addr())
 	if err != nil {
-		b.Fatal(err)
+		t.Fatal(err)
 	}
-	defer conn.Close()
+	t.Cleanup(func() { _ = conn.Close() })
 
 	buf := make([]byte, 4096)
 	roundTrip := func(req []byte) {
 		if _, err := conn.Write(req); err != nil {
-			b.Fatal(err)
+			t.Fatal(err)
 		}
 		for n := 0; !bytes.HasSuffix(buf[:n], []byte(`{"value":"alice"}`)); {
 			m, err := conn.Read(buf[n:])
 			if err != nil && err != io.EOF {
-				b.Fatal(err)
+				t.Fatal(err)
 			}
 			n += m
 		}
@@ -165,14 +180,11 @@ func benchmarkProxy(b *testing.B, bc benchCase) {
 	warmedUp := func() bool { return !bc.muxed || bal.MuxedWrites()+bal.MuxedReads() > 0 }
 	for n := 0; n < 100 || !warmedUp(); n++ {
 		if roundTrip(req); n == 1_000_000 {
-			b.Fatal("no request was multiplexed during the warm-up")
+			t.Fatal("no request was multiplexed during the warm-up")
 		}
 	}
 
-	b.ReportAllocs()
-	for b.Loop() {
-		roundTrip(req)
-	}
+	return func() { roundTrip(req) }
 }
 
 // sequenceHeader is the start of the sequence number header, which nodes echo in their responses.

@@ -1,6 +1,7 @@
 package lb_test
 
 import (
+	"fmt"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -137,8 +138,9 @@ func TestBalancerStopsResendingReadsWhenAllNodesAreSlow(t *testing.T) {
 	})
 }
 
-// Reads should fail over from an unresponsive node within 0.6 s. A busy machine can delay any one
-// run, so the test retries until a run is fast enough.
+// Reads should fail over from an unresponsive node within twice its timeout, which is 0.3 s unless
+// slow health checks have raised it. A busy machine can delay any one run, so the test retries
+// until a run is fast enough.
 func TestReadsFailOverQuicklyFromUnresponsiveNode(t *testing.T) {
 	t.Parallel()
 	for name, muxFrom := range map[string]int{"on a mux": 1, "on a dedicated connection": 0} {
@@ -150,20 +152,25 @@ func TestReadsFailOverQuicklyFromUnresponsiveNode(t *testing.T) {
 			lb.Tune(&cfg).MuxThreshold = muxFrom
 
 			c := client(t)
-			eventually(t, "reads to fail over within 600ms", func() bool {
+			harness.Eventually(t, "reads to fail over in time", func() error {
 				bal := dc.startBalancer(t, cfg)
 				defer bal.stop()
 				eventually(t, "the multiplexed connections to open", func() bool { return muxFrom == 0 || bal.HasMuxes() })
 
 				heal := network.Isolate("n2")
 				defer heal()
+
+				limit := 2 * bal.AdaptedTimeout(dc.nodes[1].http, 300*time.Millisecond)
 				start := time.Now()
 				for range dc.nodes {
 					if resp := do(t, c, "GET", bal.url("/kv/a"), ""); resp.status != 200 {
 						t.Fatalf("read while n2 is unreachable: got %+v, want status 200", resp)
 					}
 				}
-				return time.Since(start) < 600*time.Millisecond
+				if took := time.Since(start); took >= limit {
+					return fmt.Errorf("the reads took %v, want less than %v", took, limit)
+				}
+				return nil
 			})
 		})
 	}

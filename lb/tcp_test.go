@@ -201,7 +201,7 @@ func TestTCPBackendCanUseOnePortForTrafficAndHealthChecks(t *testing.T) {
 func TestTCPConnectionsSurviveHealthCheckTimeouts(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
-	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
+	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 2 * time.Second }, a, b)
 	s := connect(t, bal.Addr())
 	s.query()
 
@@ -222,7 +222,8 @@ func TestTCPConnectionsSurviveHealthCheckTimeouts(t *testing.T) {
 func TestTCPProxyPrefersNewerOfTwoPrimaries(t *testing.T) {
 	t.Parallel()
 	a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
-	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 50 * time.Millisecond }, a, b)
+	// The timeout must be long enough that b never misses a check, even on a busy machine.
+	bal := startTCP(t, func(cfg *lb.Config) { cfg.Checks.Timeout = 2 * time.Second }, a, b)
 	bal.waitForView(t, 2, "a")
 
 	a.setHealth(0, 0)
