@@ -198,10 +198,11 @@ func TestBackendProblemsAreLoggedOnce(t *testing.T) {
 }
 
 // A backend aborts its response when the request is aborted, so both sides fail. The log should
-// blame the one that failed first.
+// blame the one that failed first. The exact wording depends on whether the balancer first notices
+// the incomplete request or the closed connection.
 func TestLogSaysWhetherClientOrBackendBrokeStream(t *testing.T) {
 	t.Parallel()
-	for reason, clientFirst := range map[string]bool{"the client did not send the whole request": true, "the backend ": false} {
+	for reason, clientFirst := range map[string]bool{"the client ": true, "the backend ": false} {
 		t.Run(reason, func(t *testing.T) {
 			t.Parallel()
 			n := startNode(t, "n1")
