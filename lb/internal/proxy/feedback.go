@@ -80,7 +80,10 @@ func (x *exchange) reportResponse(result *retry.Attempt) {
 	}
 
 	problem := protocol.ParseProblem(x.attempt.body)
-	result.Unready = problem.TryElsewhere()
+	// A node cannot catch up without a leader, so being behind during a failover is temporary.
+	awaitingLeader := x.isRead && problem.Code == protocol.CodeBehind && !x.view().HasStableLeaderSince(x.attempt.start)
+	result.Unready = problem.TryElsewhere() || awaitingLeader
+
 	noLeader := problem.Code == protocol.CodeNoLeader || problem.Code == protocol.CodeLeaderUnreachable
 	if x.isRead && noLeader {
 		registry.RecordRejectedRead(backend)
