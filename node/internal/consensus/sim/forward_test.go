@@ -76,6 +76,10 @@ func TestForwardedWritesSurviveConnectionResets(t *testing.T) {
 				c.resetFrom(follower, leader)
 				awaitWrites(resumeLimit)
 			}
+
+			// If the resets hit three probes in a row, the follower rejects reads until the leader
+			// answers another one. Let that happen before the counter is read.
+			time.Sleep(time.Second)
 		})
 	})
 }
