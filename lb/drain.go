@@ -22,10 +22,6 @@ const (
 	// shortRequestTimeout is how long new connections may queue for the successor while this
 	// balancer finishes its last requests.
 	shortRequestTimeout = time.Second
-	// slowWriteTimeout replaces shortRequestTimeout while a backend is processing one of the last
-	// writes. Waiting merely delays new connections, whereas aborting a write leaves its outcome
-	// unknown.
-	slowWriteTimeout = 3 * time.Second
 )
 
 // Linger gives clients time to notice that the balancer is about to shut down. It makes /readyz
@@ -84,7 +80,7 @@ func (b *Balancer) handOver(ctx context.Context) {
 	b.closePorts() // accepts any queued connections before closing
 	closedAt := time.Now()
 
-	ctx, cancel := context.WithTimeout(context.Background(), slowWriteTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), b.cfg.Load().tuning.SlowWriteTimeout)
 	defer cancel()
 	b.waitForConns(ctx, func(opened time.Time) bool {
 		short := opened.After(cutoff) && time.Since(closedAt) < shortRequestTimeout

@@ -449,6 +449,8 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	wg.Go(func() {
 		tick := time.NewTicker(5 * time.Millisecond)
 		defer tick.Stop()
+
+		executedAtElection := 0
 		for term, lead := uint64(3), 0; ; term++ {
 			select {
 			case <-tick.C:
@@ -459,6 +461,15 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 				dc.elect(dc.nodes[0], term)
 				return
 			}
+
+			// Let each leader execute a write. On a slow machine, a request takes longer than a tick,
+			// so failing over on every tick would starve the clients.
+			var executed int
+			dc.withLock(func() { executed = len(dc.executed) })
+			if executed == executedAtElection {
+				continue
+			}
+			executedAtElection = executed
 
 			kind := kinds[rand.IntN(len(kinds))]
 			dc.setFault(dc.nodes[lead], []fault{{before: kind}, {after: kind}}[rand.IntN(2)])

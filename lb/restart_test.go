@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -112,18 +113,23 @@ func TestNewTCPClientsAreServedDuringGracefulRestart(t *testing.T) {
 func TestGracefulRestartLetsSlowWriteFinish(t *testing.T) {
 	t.Parallel()
 	const backendTime = 1500 * time.Millisecond
+	var arrived atomic.Bool
 	slow := func(c net.Conn, r *bufio.Reader) {
 		if _, _, err := readRequest(r); err == nil {
+			arrived.Store(true)
 			<-time.After(backendTime)
 			_, _ = io.WriteString(c, okResponse)
 		}
 	}
-	bal := startServiceBalancer(t, rawBackend(t, slow), func(cfg *lb.Config) { cfg.DrainTimeout = 10 * time.Millisecond })
+	bal := startServiceBalancer(t, rawBackend(t, slow), func(cfg *lb.Config) {
+		cfg.DrainTimeout = 10 * time.Millisecond
+		lb.Tune(cfg).SlowWriteTimeout *= 10 // leave a margin for slow machines
+	})
 
 	do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", "") // start draining but leave the ports open
 	c := dial(t, bal.Addr())
 	write(t, c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
-	eventually(t, "the write to arrive", func() bool { return bal.Status().Requests.InFlight == 1 })
+	eventually(t, "the write to reach the backend", arrived.Load)
 
 	bal.stopForSuccessor(t)
 	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
