@@ -43,7 +43,7 @@ type Attempt struct {
 	Outcome protocol.Outcome
 
 	// Unready is set if a dengine node returned a temporary 503 because it has no leader, is
-	// starting up or is shutting down.
+	// starting up or shutting down, or cannot catch up during a failover.
 	Unready bool
 
 	// Decided is set if the response is the state machine's result for the write's sequence number,
