@@ -84,7 +84,7 @@ test-slow: ## run the tests that "make test" skips (4 minutes)
 test-all: test test-slow ## run every test once (6 to 7 minutes)
 
 # The race detector needs cgo, and therefore a C compiler.
-race: ## run all tests and binaries under the race detector (15 minutes)
+race: ## run all tests and binaries under the race detector (15 to 30 minutes)
 	$(GO) test -count=1 -race -timeout=30m ./...
 
 race-short: ## run one chaos round and the short concurrency tests with -race (3 minutes)
