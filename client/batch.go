@@ -86,7 +86,7 @@ func (b *batcher) send(ctx context.Context, c *Client, r request) (response, err
 		return c.hedge(ctx, shared, call, &first)
 	case <-ctx.Done():
 		first.resp.unsent = b.leave(shared, call)
-		first.err = context.Cause(ctx)
+		first.err = ctx.Err()
 		return c.sendAlone(ctx, r, &first)
 	case <-shared.done:
 		b.leave(shared, call)

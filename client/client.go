@@ -18,6 +18,9 @@
 // comes first. If a write may have been executed anyway, the error also matches [ErrOutcomeUnknown].
 // Any other error from the cluster means that nothing was written.
 //
+// An error describes only its own call. If the context is done, the error matches the context's error
+// but not its cause (see [context.Cause]), which in an errgroup is the error of another call.
+//
 // The timeout does not apply to calls that block by design: [Client.Watch], [Client.Changes],
 // [Client.Wait], [Client.Lock] and [Client.Register]. They keep retrying through outages until their
 // context is done, and log a warning to the default log/slog logger if an outage persists.

@@ -25,6 +25,9 @@ type Lock struct {
 	// A lock is lost if its key changes or it goes unrenewed for 80% of the TTL. Time spent with the
 	// machine suspended may not count, so after a resume the loss may go unnoticed until the next
 	// renewal.
+	//
+	// A call that Context interrupts fails with context.Canceled, not ErrLockLost. To find out whether
+	// the lock was lost, check context.Cause or the result of Release.
 	Context context.Context
 
 	lease   *lease

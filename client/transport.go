@@ -139,6 +139,9 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 		return c.attempt(parent, server, r) // net/http has discarded the stale connection
 	case err != nil && (context.Cause(ctx) == errAttemptTimeout || resp.withdrawn):
 		return resp, errAttemptTimeout
+	case err != nil && parent.Err() != nil:
+		// net/http returns the context's cause, which may be another call's error, as in an errgroup.
+		return resp, parent.Err()
 	case resp.withdrawn && !resp.fromDengine():
 		// A proxy mistook the half-close for a disconnect, possibly after forwarding the write.
 		return response{delivery: resp.delivery}, errAttemptTimeout

@@ -16,7 +16,8 @@ import (
 )
 
 // A failed transaction returns either its function's error or an error that wraps ErrNotApplied or
-// ErrOutcomeUnknown.
+// ErrOutcomeUnknown. If its context is done, the error also wraps the context's error, but never its
+// cause, which may be the error of another call.
 var (
 	// ErrNotYet can be returned by a transaction's function to make Update or View wait. The function
 	// runs again when something it read changes, for example when a job arrives.
@@ -49,6 +50,7 @@ func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
 // Update first waits for the node to connect to its cluster. From then on, it gives up after 10 s
 // without a leader or 10 s of conflicts.
 func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
+	ctx = withoutCause(ctx)
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)
 	}
@@ -73,6 +75,7 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 // View runs f in a read-only transaction, on a consistent snapshot that includes all previously
 // acknowledged writes. It waits in the same way as [Node.Update].
 func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
+	ctx = withoutCause(ctx)
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)
 	}
@@ -89,7 +92,7 @@ func (n *Node) ViewLocal(f func(*Tx) error) error { return markInvalid(n.engine.
 // or goes out of service (because it was removed or its cluster was replaced), or when f returns an
 // error other than ErrNotYet.
 func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
-	return markInvalid(n.engine.Watch(ctx, false, wrap(f)))
+	return markInvalid(n.engine.Watch(withoutCause(ctx), false, wrap(f)))
 }
 
 // invalidCauses lists the internal errors that are reported as ErrInvalid. Applications cannot
