@@ -45,15 +45,29 @@ func Examine(rs Responses) []Check {
 		c.checkMembers(),
 		c.checkAddresses(),
 		c.checkReplicas(),
-		rs.checkClocks(),
-		rs.checkDisks(),
-		rs.checkQuota(),
+		rs.qualify(rs.checkClocks(), 2),
+		rs.qualify(rs.checkDisks(), 1),
+		rs.qualify(rs.checkQuota(), 1),
 		rs.checkTables(),
-		rs.checkTimers(),
-		rs.checkSettings(),
-		rs.checkSecurity(),
-		rs.checkVersions(),
+		rs.qualify(rs.checkTimers(), 1),
+		rs.qualify(c.checkMemberLists(rs.checkSettings()), 2),
+		rs.qualify(rs.checkSecurity(), 1),
+		rs.qualify(rs.checkVersions(), 1),
 	}
+}
+
+// qualify limits a check's summary to the members that responded. needed is the number of responses
+// without which the summary means nothing.
+func (rs Responses) qualify(c Check, needed int) Check {
+	silent := slices.DeleteFunc(slices.Clone(rs.Members), func(m Response) bool { return m.Status != nil })
+	switch {
+	case len(silent) == 0:
+	case len(rs.Members)-len(silent) < needed:
+		c.Summary = "unknown: no response from " + joinNames(silent)
+	default:
+		c.Summary += "; not checked: " + joinNames(silent)
+	}
+	return c
 }
 
 func (c *Check) addFinding(problem, consequence, fix string) {
@@ -272,6 +286,47 @@ func (rs Responses) checkSettings() Check {
 			cmp.Or(mismatchFixes[name], "Use the same value on all nodes, then restart the ones you changed, one at a time."))
 	}
 	return c
+}
+
+// checkMemberLists adds a finding to out if any member's settings no longer match the membership.
+func (c cluster) checkMemberLists(out Check) Check {
+	if c.voters == 0 {
+		return out
+	}
+
+	outdated := Responses{Members: c.members}.groupBy(c.memberListErrors)
+	if len(outdated) > 0 {
+		out.addFinding("the list of members is outdated: "+outdated.String(),
+			"Nodes rely on this list after they lose their data or are restored, so the cluster could come back with members missing.",
+			"Update cluster or initial_cluster on the nodes in parentheses, then restart them one at a time. Also check the balancers' backend setting.")
+	}
+	return out
+}
+
+// memberListErrors describes how the nodes listed in r's settings differ from the members.
+func (c cluster) memberListErrors(r Response) (errs []string) {
+	list := r.Status.InitialCluster
+	if !r.hasData() || r.Status.Notice != "" { // checkMembers has reported these
+		return nil
+	}
+
+	for _, listed := range list {
+		i := slices.IndexFunc(c.members, func(m Response) bool { return m.ID == listed.ID })
+		if i < 0 {
+			errs = append(errs, listed.ID+" is listed but is not a member")
+		} else if actual := c.members[i].Raft; listed.Raft != actual {
+			errs = append(errs, fmt.Sprintf("%s is listed at %s instead of %s", listed.ID, listed.Raft, actual))
+		}
+	}
+
+	// A member that is missing from its own list joined by continuing a pattern such as n{1..3},
+	// so the others don't need to list it either.
+	for _, m := range c.members {
+		if m.hasData() && hasName(m.Status.InitialCluster, m.ID) && !hasName(list, m.ID) {
+			errs = append(errs, m.ID+" is missing")
+		}
+	}
+	return errs
 }
 
 // checkSecurity reports the members' own warnings about their ports and certificates.

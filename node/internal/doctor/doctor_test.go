@@ -34,6 +34,7 @@ func healthyCluster(size int) doctor.Responses {
 				ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members,
 			},
 			Voters: size, Log: consensus.LogStatus{Last: uint64(100 + i), LastTerm: 7},
+			InitialCluster: slices.Clone(members), Unreachable: map[string]string{},
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimerDelay: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
 			Tables:   map[engine.Table]float64{engine.TableKeys: 0.59, engine.TableSessions: 0.01, engine.TableResponses: 0},
@@ -55,8 +56,23 @@ func healthyCluster(size int) doctor.Responses {
 // cases are not subtests because they share one golden file.
 func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 	t.Parallel()
+	hide := func(m *doctor.Response, reason string) { // only this host fails to reach m
+		m.Status, m.ReceivedAt, m.StatusError = nil, time.Time{}, reason
+	}
+	var rs doctor.Responses
 	takeDown := func(m *doctor.Response) {
-		m.Status, m.ReceivedAt, m.StatusError = nil, time.Time{}, "connection refused"
+		hide(m, "connection refused")
+		for _, o := range rs.Members {
+			if o.Status != nil {
+				o.Status.Unreachable[m.ID] = m.Raft + ": connect: connection refused"
+			}
+		}
+	}
+	withoutNames := func(m []doctor.Response) { // only n2 responds, at the address given by the user
+		hide(&m[0], "no such host")
+		hide(&m[2], "no such host")
+		m[1].StatusError, m[1].APIError = "no such host", "no such host"
+		m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 	}
 	loseLeader := func(m *doctor.Response) {
 		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it has no known leader"
@@ -66,20 +82,21 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 		m.Status = &engine.Status{Report: healthcheck.Report{
 			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting,
 			Reason: "its data directory is empty, and it is waiting for a leader to admit it",
-		}, Version: s.Version, Now: s.Now, Settings: s.Settings}
+		}, Version: s.Version, Now: s.Now, Settings: s.Settings, Unreachable: s.Unreachable}
 	}
 	remove := func(m *doctor.Response, from []doctor.Response) {
 		for _, o := range from {
 			o.Status.Members = slices.DeleteFunc(slices.Clone(o.Status.Members), func(x healthcheck.Member) bool { return x.ID == m.ID })
 			o.Status.Voters = len(o.Status.Members)
+			o.Status.InitialCluster = o.Status.Members
 		}
 	}
 	withoutHealthPorts := func(m []doctor.Response) { // only n3 responds, over its admin socket
 		for i := range m {
 			m[2].Status.Members[i].Health = ""
 		}
-		takeDown(&m[0])
-		takeDown(&m[1])
+		hide(&m[0], "no health address is known for this node")
+		hide(&m[1], "no health address is known for this node")
 	}
 
 	var out strings.Builder
@@ -115,16 +132,49 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			loseLeader(&m[2])
 		}, 1},
 		{"only one health port can be reached", 3, func(m []doctor.Response) {
-			for i := range 2 {
-				takeDown(&m[i])
-				m[i].StatusError = "timed out"
-			}
+			hide(&m[0], "timed out")
+			hide(&m[1], "timed out")
 			m[2].Status.Following, m[2].Status.Leader.ID = true, "n1"
 		}, 1},
 		{"the leader's health port cannot be reached", 3, func(m []doctor.Response) {
-			takeDown(&m[0])
+			hide(&m[0], "timed out")
 			m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 		}, 1},
+		{"this host cannot resolve the names", 3, withoutNames, 1},
+		{"this host cannot resolve the names, and one member is down", 3, func(m []doctor.Response) {
+			withoutNames(m)
+			m[1].Status.Unreachable = map[string]string{"n3": "10.0.0.3:9081: connection refused"}
+		}, 2},
+		{"this host cannot resolve the names, and there is no leader", 3, func(m []doctor.Response) {
+			withoutNames(m)
+			loseLeader(&m[1])
+			m[1].Status.Following = false
+		}, 2},
+		{"this host cannot resolve the names, and the connection test failed", 3, func(m []doctor.Response) {
+			withoutNames(m)
+			m[1].ProbeError = "timed out"
+		}, 2},
+		{"no member responds", 3, func(m []doctor.Response) {
+			for i := range m {
+				hide(&m[i], "no such host")
+			}
+		}, 1},
+		{"the settings list a removed node", 3, func(m []doctor.Response) {
+			for _, o := range m[:2] {
+				o.Status.InitialCluster = append(o.Status.InitialCluster, healthcheck.Member{ID: "n4"})
+			}
+		}, 1},
+		{"the settings lack one member and have another's old address", 3, func(m []doctor.Response) {
+			m[0].Status.InitialCluster = m[0].Status.InitialCluster[:2]
+			m[1].Status.InitialCluster[0].Raft = "10.0.0.11:9081"
+		}, 1},
+		{"two members joined by continuing a pattern", 5, func(m []doctor.Response) {
+			for _, o := range m {
+				o.Status.InitialCluster = o.Status.InitialCluster[:3]
+			}
+		}, 0},
+		{"there are two voters", 2, func([]doctor.Response) {}, 1},
+		{"there is one voter", 1, func([]doctor.Response) {}, 0},
 		{"this host is partitioned", 3, func(m []doctor.Response) {
 			for i := range 2 {
 				takeDown(&m[i])
@@ -175,7 +225,7 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			m[0].Status.Settings["tls"] = "on"
 			m[1].Status.Settings["tls"] = "off"
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: EOF"}
-		}, 2},
+		}, 3},
 		{"a replacement has a certificate from another CA", 3, func(m []doctor.Response) {
 			wipe(&m[1])
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
@@ -185,14 +235,14 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			wipe(&m[1])
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
 		}, 2},
-		{"one member has no tokens file", 2, func(m []doctor.Response) {
+		{"one member has no tokens file", 3, func(m []doctor.Response) {
 			m[0].Status.Settings["tokens"] = "5eed"
 			m[1].Status.Settings["tokens"] = "none"
 		}, 1},
 		{"a removed node is still running", 3, func(m []doctor.Response) {
 			remove(&m[2], m[:2])
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStopped, false, "it was removed from the cluster"
-		}, 1},
+		}, 2},
 		{"old nodes are still running after a recovery", 3, func(m []doctor.Response) {
 			remove(&m[1], m[:1])
 			remove(&m[2], m[:1])
@@ -209,7 +259,7 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 		{"nodes belong to two clusters", 3, func(m []doctor.Response) {
 			remove(&m[2], m[:2])
 			m[2].Status.Cluster = "d"
-		}, 1},
+		}, 2},
 		{"one clock is skewed", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
 		{"disks are slow, stalled or full", 3, func(m []doctor.Response) {
 			m[0].Status.Disk.MedianWrite, m[0].Status.Disk.Free = "52.3ms", 2<<30
@@ -241,7 +291,7 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimerDelay = "v1.1.0", nil, time.Time{}, ""
 		}, 1},
 	} {
-		rs := healthyCluster(tt.size)
+		rs = healthyCluster(tt.size)
 		tt.mutate(rs.Members)
 		for i, m := range rs.Members {
 			if m.Status == nil || !m.Status.Ready {

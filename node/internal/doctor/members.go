@@ -152,25 +152,55 @@ func (r Response) hasData() bool {
 // yet.
 func (r Response) isEmpty() bool { return r.Status != nil && r.Status.Cluster == "" }
 
+// askPeers reports whether any responding member could connect to m's Raft port, which shows that m
+// is running even if this host cannot reach it. Otherwise, failure describes a failed attempt, or is
+// empty if no member tried.
+func (c cluster) askPeers(m Response) (running bool, failure string) {
+	for _, peer := range c.members {
+		if !peer.hasData() || peer.ProbeError != "" || !hasName(peer.Status.Members, m.ID) {
+			continue
+		}
+		reason := peer.Status.Unreachable[m.ID]
+		if reason == "" {
+			return true, ""
+		}
+		failure = fmt.Sprintf("%s cannot connect to it at %s", peer.ID, reason)
+	}
+	return false, failure
+}
+
+func hasName(members []healthcheck.Member, name string) bool {
+	return slices.ContainsFunc(members, func(m healthcheck.Member) bool { return m.ID == name })
+}
+
 // checkMembers looks for members that are unresponsive, have lost their data or are not serving. It
 // also reports nodes that are not members.
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
 	var unresponsive, lost, removeCommands []string
 	unreachable := 0          // unresponsive voters that might still be running
-	var unchecked []Response  // members that we can't check because they have no health port
+	var unchecked []Response  // members that we can't check because they have no health port that we can reach
 	maybeRunning := c.running // running voters plus unchecked ones
 	for _, m := range c.members {
+		running, peerFailure := c.askPeers(m)
 		switch {
-		case m.Status == nil && m.Health == "":
+		case m.Status == nil && (m.Health == "" || running):
 			unchecked = append(unchecked, m)
 			if m.Voter {
 				maybeRunning++
 			}
 		case m.Status == nil:
-			unresponsive = append(unresponsive, fmt.Sprintf("%s is not responding at %s: %s", m.ID, m.Health, m.StatusError))
-			removeCommands = append(removeCommands, `"dengine-node remove `+m.ID+`"`)
-			if m.Voter && m.StatusError != syscall.ECONNREFUSED.Error() {
+			problem := fmt.Sprintf("%s is not responding at %s: %s", m.ID, m.Health, m.StatusError)
+			refused := m.StatusError == syscall.ECONNREFUSED.Error()
+			if peerFailure != "" && !refused {
+				problem += " (" + peerFailure + ")"
+			}
+			unresponsive = append(unresponsive, problem)
+
+			if peerFailure != "" && c.voters > 0 {
+				removeCommands = append(removeCommands, `"dengine-node remove `+m.ID+`"`)
+			}
+			if m.Voter && !refused {
 				unreachable++
 			}
 		case m.hasData():
@@ -194,7 +224,7 @@ func (c cluster) checkMembers() Check {
 	case c.voters > 0 && c.running < majority && c.leaderName == "" && maybeRunning >= majority:
 		out.addFinding(strings.Join(slices.Concat(unresponsive, lost, []string{"none of the responding members knows of a leader"}), ", and "),
 			"Writes and linearizable reads are blocked until there is a leader.",
-			"Rerun this command against the data directory of "+joinNames(unchecked)+". A node without a health port can only be checked from its own host.")
+			"Rerun this command against the data directory of "+joinNames(unchecked)+". A node without a reachable health port can only be checked from its own host.")
 
 	case c.voters > 0 && c.running < majority && c.leaderName == "":
 		consequence := "The cluster has lost its majority"
@@ -210,16 +240,17 @@ func (c cluster) checkMembers() Check {
 
 	default:
 		if len(unresponsive) > 0 {
-			out.addFinding(strings.Join(unresponsive, ", and "),
-				c.describeQuorum(),
-				"If the connection was refused, start the node; if it exits again, its last log line says why. "+
-					"Otherwise, the host is down, a firewall is blocking the connection, or the process is hung. A node that is permanently gone (after \"kubectl scale\", for example) "+
-					"remains a member until you run "+strings.Join(removeCommands, " and ")+".")
+			out.addFinding(strings.Join(unresponsive, ", and "), c.describeQuorum(), unresponsiveFix(removeCommands))
 		}
 		c.checkReady(&out)
 		if len(unchecked) > 0 {
-			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s",
+			out.Summary = fmt.Sprintf("%s is the leader; not checked (no reachable health port): %s",
 				cmp.Or(c.leaderName, "no member"), joinNames(unchecked))
+		}
+		if c.voters == 2 {
+			out.addFinding("the cluster has only two voters",
+				"Writes require both, so the cluster cannot tolerate the failure of either.",
+				`Add a third voter. See "Adding a node" in docs/operating/maintenance.md.`)
 		}
 	}
 
@@ -227,8 +258,23 @@ func (c cluster) checkMembers() Check {
 	return out
 }
 
+// unresponsiveFix returns the advice for members that did not respond. removeCommands has an entry
+// for each one that the other members cannot reach either.
+func unresponsiveFix(removeCommands []string) string {
+	fix := "If the connection was refused, start the node; if it exits again, its last log line says why. " +
+		"Otherwise, the host is down, a firewall is blocking the connection, or the process is hung."
+	if len(removeCommands) == 0 {
+		return fix
+	}
+	return fix + ` A node that is permanently gone (after "kubectl scale", for example) remains a member until you run ` +
+		strings.Join(removeCommands, " and ") + "."
+}
+
 // describeQuorum describes how many voters are running and how many are needed.
 func (c cluster) describeQuorum() string {
+	if !slices.ContainsFunc(c.members, Response.hasData) {
+		return "It is unknown whether the cluster has a majority."
+	}
 	if c.voters == 0 {
 		return "Writes require a majority of the nodes. A new cluster does not start until all of its nodes are up at the same time."
 	}
@@ -350,12 +396,17 @@ func (c cluster) checkAddresses() Check {
 	joining := slices.DeleteFunc(slices.Clone(c.nonMembers), func(m Response) bool { return !m.isEmpty() })
 	nodes := slices.Concat(c.members, joining)
 
+	c.checkHealthPorts(&out)
+
+	var unchecked []Response
 	for i, m := range nodes {
+		if m.Status == nil || m.ProbeError != "" {
+			unchecked = append(unchecked, m)
+		}
 		if m.Status == nil {
-			out.Summary = "all others reachable"
 			continue
 		}
-		if m.APIError != "" {
+		if m.APIError != "" && m.APIError != m.StatusError { // checkHealthPorts covers a common cause
 			out.addFinding(fmt.Sprintf("%s's HTTP API is not responding at %s: %s", m.ID, m.HTTP, m.APIError),
 				"Clients and balancers on this host cannot reach it.",
 				"Check that its http_listen matches its address in initial_cluster and that no firewall is blocking the port.")
@@ -380,7 +431,31 @@ func (c cluster) checkAddresses() Check {
 			}
 		}
 	}
+
+	if len(unchecked) == len(nodes) {
+		out.Summary = "unknown: no member reported its connections"
+	} else if len(unchecked) > 0 {
+		out.Summary = "not checked: " + joinNames(unchecked) + "; all others reachable"
+	}
 	return out
+}
+
+// checkHealthPorts looks for members that are known to be running but whose health ports cannot be
+// reached from this host.
+func (c cluster) checkHealthPorts(out *Check) {
+	var failed []string
+	for _, m := range c.members {
+		running, _ := c.askPeers(m)
+		if m.Health != "" && m.StatusError != "" && (running || m.Status != nil) {
+			failed = append(failed, fmt.Sprintf("%s at %s (%s)", m.ID, m.Health, m.StatusError))
+		}
+	}
+
+	if len(failed) > 0 {
+		out.addFinding("these health addresses do not work from this host: "+strings.Join(failed, ", "),
+			"Each of these nodes is running, but this report may be incomplete, and a balancer on this host could not use them.",
+			"Rerun this command on a member's host. Otherwise, check this host's name resolution, any firewalls in between and the nodes' health_listen setting.")
+	}
 }
 
 // connectionFix returns the advice for two running nodes that cannot connect to each other.

@@ -8,8 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
@@ -40,14 +38,13 @@ type StateHash struct {
 // replica is a member whose state is being compared.
 type replica struct {
 	response *Response
-	node     *admin.Client
 	last     StateHash // most recent result; if Hash is empty, Index is the applied index
 	failed   bool
 }
 
 // collectHashes fills in State for each member that is serving. Members must respond within
 // timeout, plus an allowance for hashing large data sets.
-func (rs *Responses) collectHashes(ctx context.Context, clientFor func(healthcheck.Member) *admin.Client, timeout time.Duration) {
+func (rs *Responses) collectHashes(ctx context.Context, timeout time.Duration) {
 	c := newCluster(*rs)
 	var replicas []*replica
 	for _, m := range c.members {
@@ -55,7 +52,7 @@ func (rs *Responses) collectHashes(ctx context.Context, clientFor func(healthche
 			continue
 		}
 		i := slices.IndexFunc(rs.Members, func(o Response) bool { return o.Status == m.Status })
-		replicas = append(replicas, &replica{response: &rs.Members[i], node: clientFor(rs.Members[i].Member)})
+		replicas = append(replicas, &replica{response: &rs.Members[i]})
 	}
 
 	newest := rs.newestStatus()
@@ -102,7 +99,7 @@ func queryReplicas(ctx context.Context, replicas []*replica, query string, timeo
 			continue
 		}
 		wg.Go(func() {
-			s, err := fetchStatus(ctx, r.node, query)
+			s, err := fetchStatus(ctx, r.response.node, query)
 			expected := r.response.Status
 			r.failed = err != nil || s.Cluster != expected.Cluster || s.Member != expected.Member
 			r.last = StateHash{s.Applied, s.StateHash}

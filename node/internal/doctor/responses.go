@@ -34,29 +34,41 @@ type Response struct {
 	SentAt      time.Time      `json:"asked"` // both times are from the local clock
 	ReceivedAt  time.Time      `json:"answered,omitzero"`
 	Status      *engine.Status `json:"status,omitempty"`
-	StatusError string         `json:"silent,omitempty"` // why Status is nil
-	APIError    string         `json:"no_api,omitempty"` // set if the node's HTTP API port is unreachable
-	State       StateHash      `json:"state,omitzero"`   // taken at the same index on every node; zero if not compared
+	StatusError string         `json:"silent,omitempty"`   // why Status could not be fetched from the health address
+	ProbeError  string         `json:"no_probe,omitempty"` // set if the node did not report which members it can reach
+	APIError    string         `json:"no_api,omitempty"`   // set if the node's HTTP API port is unreachable
+	State       StateHash      `json:"state,omitzero"`     // taken at the same index on every node; zero if not compared
+
+	node *admin.Client // the client that fetched Status; only used by Collect
 }
 
 // Collect fetches the status of every member of m and of the node that returned m, followed by the
 // members' state hashes. It also queries any other nodes listed in their settings, which may still
 // belong to the old cluster after a restore or recovery. Each node must respond within timeout.
 //
-// node is the client that fetched m. It is used to query that node if it has no health port.
+// node is the client that fetched m. It is used to query that node if its health address does not
+// work from this host.
 func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, timeout time.Duration) Responses {
 	initial := m
 	m = FromLeader(ctx, m)
 	out := Responses{CollectedAt: time.Now(), CollectedBy: buildinfo.Version(), Cluster: m.Cluster}
 
-	clientFor := func(member healthcheck.Member) *admin.Client {
-		switch {
-		case member.Health != "":
-			return admin.NewClient(member.Health, nil)
-		case member.ID == initial.Node:
-			return node
+	var self healthcheck.Member // the node that returned the initial membership
+	for _, member := range initial.Members {
+		if member.ID == initial.Node {
+			self = member.Member
 		}
-		return nil
+	}
+
+	query := func(member healthcheck.Member) Response {
+		resp := queryMember(ctx, member, timeout)
+		if resp.Status != nil || member.ID != self.ID || member.Health != self.Health {
+			return resp
+		}
+
+		direct := queryStatus(ctx, member, node, timeout)
+		direct.StatusError, direct.APIError = resp.StatusError, resp.APIError
+		return direct
 	}
 
 	queried := make(map[string]bool) // keyed by health address and name
@@ -71,11 +83,7 @@ func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, 
 		responses := make([]Response, len(nodes))
 		var wg sync.WaitGroup
 		for i, member := range nodes {
-			wg.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, timeout)
-				defer cancel()
-				responses[i] = queryMember(ctx, member, clientFor(member))
-			})
+			wg.Go(func() { responses[i] = query(member) })
 		}
 		wg.Wait()
 		out.Members = append(out.Members, responses...)
@@ -85,10 +93,8 @@ func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, 
 	for _, member := range m.Members {
 		members = append(members, member.Member)
 	}
-	for _, member := range initial.Members {
-		if member.ID == initial.Node { // the leader won't list this node if it has been removed
-			members = append(members, member.Member)
-		}
+	if self.ID != "" { // the leader won't list this node if it has been removed
+		members = append(members, self)
 	}
 	queryAll(members)
 
@@ -97,37 +103,46 @@ func Collect(ctx context.Context, node *admin.Client, m healthcheck.Membership, 
 	}
 	queryAll(others)
 
-	out.collectHashes(ctx, clientFor, timeout)
+	out.collectHashes(ctx, timeout)
 	return out
 }
 
-// queryMember fetches m's status and checks that its API port is reachable. node is nil if there is
-// no way to contact m.
-func queryMember(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
+// queryMember fetches m's status from its health port and checks that its API port is reachable.
+func queryMember(ctx context.Context, m healthcheck.Member, timeout time.Duration) Response {
 	var apiError string
 	var wg sync.WaitGroup
 	if m.HTTP != "" { // empty if the application serves clients on its own port
-		wg.Go(func() { apiError = describeError(ctx, checkPort(ctx, m.HTTP)) })
+		wg.Go(func() { apiError = checkPort(ctx, m.HTTP, timeout) })
 	}
 
-	resp := queryStatus(ctx, m, node)
+	resp := Response{Member: m, SentAt: time.Now(), StatusError: "no health address is known for this node"}
+	if m.Health != "" {
+		resp = queryStatus(ctx, m, admin.NewClient(m.Health, nil), timeout)
+	}
 	wg.Wait()
 	resp.APIError = apiError
 	return resp
 }
 
-// checkPort checks that addr accepts TCP connections.
-func checkPort(ctx context.Context, addr string) error {
+// checkPort returns the reason why addr does not accept TCP connections, or "" if it does.
+func checkPort(ctx context.Context, addr string, timeout time.Duration) string {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {
-		return err
+		return describeError(ctx, err)
 	}
-	return conn.Close()
+	conn.Close()
+	return ""
 }
 
-// queryStatus is the part of queryMember that fetches the status and verifies the node's name.
-func queryStatus(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
-	resp := Response{Member: m, SentAt: time.Now()}
+// queryStatus fetches m's status through node and verifies its name.
+func queryStatus(ctx context.Context, m healthcheck.Member, node *admin.Client, timeout time.Duration) Response {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	resp := Response{Member: m, SentAt: time.Now(), node: node}
 	status, err := fetchStatus(ctx, node, "")
 	if err != nil {
 		resp.StatusError = describeError(ctx, err)
@@ -143,17 +158,14 @@ func queryStatus(ctx context.Context, m healthcheck.Member, node *admin.Client) 
 
 	// Check connectivity in a separate request. It can take seconds, which would ruin the clock
 	// comparison.
-	if s, err := fetchStatus(ctx, node, "?connect=true"); err == nil {
-		resp.Status.Unreachable = s.Unreachable
-	}
+	probed, err := fetchStatus(ctx, node, "?connect=true")
+	resp.Status.Unreachable = probed.Unreachable
+	resp.ProbeError = describeError(ctx, err)
 	return resp
 }
 
-// fetchStatus fetches a node's status. It returns an error if node is nil.
+// fetchStatus fetches a node's status.
 func fetchStatus(ctx context.Context, node *admin.Client, query string) (*engine.Status, error) {
-	if node == nil {
-		return nil, errors.New("no health address is known for this node")
-	}
 	s := new(engine.Status)
 	err := node.Do(ctx, http.MethodGet, healthcheck.PathStatus+query, s)
 	return s, err
