@@ -141,6 +141,25 @@ func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	return results, err
 }
 
+// DoJSON is like [Client.Do], but takes the transaction and returns the response in the JSON format
+// of POST /kv/txn; see docs/reference/api.md. It also returns the response with [ErrConditionFailed].
+func (c *Client) DoJSON(ctx context.Context, txn []byte) ([]byte, error) {
+	s := idleSeries.get(nil)
+	resp, err := c.send(ctx, request{
+		method: http.MethodPost, path: "/kv/txn", body: string(txn),
+		isWrite: true, idempotencyKey: s.nextKey(), series: s,
+	})
+	idleSeries.put(s, nil, err)
+
+	if err != nil && !errors.Is(err, ErrConditionFailed) {
+		return nil, err
+	}
+	if !resp.fromDengine() {
+		return nil, unexpectedResponse("no Dengine-Index header")
+	}
+	return resp.body, err
+}
+
 // isPlain reports whether op can be sent as a plain PUT or DELETE. Proxies may rewrite or reject
 // paths that are long or contain escapes, "//" or "..", so such keys are sent in a transaction, as
 // are empty values.

@@ -48,8 +48,9 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 // Using a top-level flag with a subcommand is an error, since it would be ignored, unless the flag
 // is listed in shared. If both define a flag with the same name, the subcommand's takes precedence.
 //
-// Hoist also reports three mistakes that package cli accepts or explains poorly: an invalid
-// duration, an operand such as -5, and a separate value after a boolean flag, as in "--tcp false".
+// Hoist also reports some mistakes that package cli accepts or explains poorly: an invalid duration,
+// a missing value, an operand such as -5, and a separate value after a boolean flag, as in
+// "--tcp false".
 func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
@@ -138,6 +139,9 @@ func (l *commandLine) parseFlag(arg string, rest []string) (flagArg, error) {
 		return f, nil
 	}
 
+	if !hasValue && len(rest) == 0 && !isBool(flag) { // once hoisted, it would swallow an operand
+		return f, fmt.Errorf("%s must be followed by a value; %s", arg, seeHelp(l.app, l.cmd))
+	}
 	if !hasValue && len(rest) > 0 {
 		switch next := rest[0]; {
 		case !isBool(flag):

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,38 +12,64 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/node/internal/kvjson"
 	"github.com/urfave/cli/v2"
 )
 
-const kvOperands = "get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | list [PREFIX] | watch KEY"
-
-// kvFlagVerbs maps each verb-specific kv flag to the verbs that accept it.
-var kvFlagVerbs = map[string][]string{
-	"ttl": {"put", "add"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "add", "delete"},
-	"etag": {"get"}, "prefix": {"watch"}, "consistency": {"get", "list"},
+// A kvVerb describes what one form of the kv command accepts.
+type kvVerb struct {
+	minOperands, maxOperands int
+	flags                    []string // the verb-specific flags that apply
 }
+
+// kvVerbs is keyed by verb. A verb has a second entry if --prefix takes the place of its operand.
+var kvVerbs = map[string]kvVerb{
+	"get":             {1, 1, []string{"etag", "consistency"}},
+	"put":             {1, 2, []string{"ttl", "if-absent", "if-match", "if-locked"}},
+	"add":             {1, 2, []string{"ttl", "if-locked"}},
+	"delete":          {1, 1, []string{"if-match", "if-locked"}},
+	"delete --prefix": {0, 0, []string{"prefix", "all"}},
+	"list":            {0, 1, []string{"json", "consistency"}},
+	"list --prefix":   {0, 0, []string{"prefix", "json", "consistency"}},
+	"watch":           {1, 1, nil},
+	"watch --prefix":  {0, 0, []string{"prefix"}},
+	"txn":             {0, 0, nil},
+	"import":          {0, 1, []string{"prefix", "overwrite"}},
+}
+
+var errKVUsage = errors.New("usage: dengine-node kv get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | " +
+	"delete --prefix PREFIX | list [PREFIX] | watch KEY | watch --prefix PREFIX | txn | import [FILE]")
 
 // kvCommand returns the command that reads and writes keys.
 func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
-		Name: "kv", Category: "Data", Usage: "get, put, increment, delete, list or watch keys",
+		Name: "kv", Category: "Data", Usage: "read, write, delete, list, watch or import keys",
 		UsageText: `dengine-node kv get KEY           print a value
 dengine-node kv put KEY [VALUE]   store VALUE, or stdin if VALUE is omitted
 dengine-node kv add KEY [N]       add N (default: 1) to a decimal value and print the sum
 dengine-node kv delete KEY        delete a key
 dengine-node kv list [PREFIX]     print one key and value per line, separated by a tab
-dengine-node kv watch KEY         print the value now and after every change`,
+dengine-node kv watch KEY         print the value now and after every change
+dengine-node kv txn               run a transaction, given as the HTTP API's JSON on stdin
+dengine-node kv import [FILE]     load keys from a backup or list --json, in FILE or on stdin`,
 		Description: `Put -- before a key or value that starts with a dash. The add command treats a missing key as 0.
 The watch command prints an empty line for a missing key and keeps running through outages.
 You can also set DENGINE_URL and DENGINE_CERTS. To use a token, put its secret in DENGINE_TOKEN.
+
+The import command checks its whole input first, and skips keys that exist or have expired.
+Neither it nor delete --prefix is atomic, but both are safe to repeat if they fail partway.
 
 The exit status is 2 if the key does not exist, 3 if a condition fails, and 4 if the outcome of
 a write is unknown.
 
     dengine-node kv put --ttl 1h --if-absent greeting hello
-    dengine-node kv watch --prefix services/`,
+    dengine-node kv watch --prefix services/
+    dengine-node kv delete --prefix cache/
+    dengine-node kv import --prefix users/ dengine.backup
+    echo '{"then":[{"delete":"a"},{"put":"b","value":"1"}]}' | dengine-node kv txn`,
 		Flags: clientFlags(
 			&cli.StringFlag{Name: "at", Usage: "use the local node with data directory `DIR` instead of --url\n" +
 				"This does not require a token and works even if /kv is disabled."},
@@ -54,64 +81,108 @@ a write is unknown.
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
 			&cli.StringFlag{Name: "consistency", Usage: "get, list: `LEVEL`, linearizable or eventual\n" +
 				"Eventual reads are cheaper but may miss recent writes.", Value: string(client.Linearizable)},
-			&cli.BoolFlag{Name: "prefix", Usage: "watch: list all keys that start with KEY\n" +
-				"Each list is followed by an empty line."},
+			&cli.StringFlag{Name: "prefix", Usage: "delete, list, watch, import: the keys that start with `PREFIX`\n" +
+				"The watch command lists them after every change, followed by an empty line. " +
+				"Deleting up to 10,000 keys is atomic; deleting more also requires read permission."},
+			&cli.BoolFlag{Name: "all", Usage: "delete: allow an empty --prefix, which deletes every key"},
+			&cli.BoolFlag{Name: "json", Usage: "list: print one JSON object per key, with its ETag and expiry time"},
+			&cli.BoolFlag{Name: "overwrite", Usage: "import: replace existing keys instead of skipping them"},
 		),
-		Action: func(c *cli.Context) error { return runKV(c, stdout) },
+		Action: func(c *cli.Context) error {
+			err := runKV(c, stdout)
+			switch {
+			case errors.Is(err, client.ErrConditionFailed):
+				return exitError{exitConditionFailed, err.Error()}
+			case errors.Is(err, client.ErrOutcomeUnknown):
+				return exitError{exitOutcomeUnknown, err.Error()}
+			}
+			return err
+		},
 	}
 }
 
 func runKV(c *cli.Context, out io.Writer) error {
-	args := c.Args().Slice()
-	if i := slices.Index(args, "--"); i >= 0 { // package cli does not strip a -- that follows an operand
-		args = slices.Delete(args, i, i+1)
+	verb, operands, err := parseKVArgs(c)
+	if err != nil {
+		return err
 	}
-
-	usage := errors.New("usage: dengine-node kv " + kvOperands)
-	if slices.Equal(args, []string{"list"}) {
-		args = append(args, "")
-	}
-	hasValue := len(args) == 3 && (args[0] == "put" || args[0] == "add")
-	if len(args) != 2 && !hasValue {
-		return usage
-	}
-
-	verb := args[0]
-	key := args[1]
-	for name, verbs := range kvFlagVerbs {
-		if c.IsSet(name) && !slices.Contains(verbs, verb) {
-			return fmt.Errorf("--%s does not apply to kv %s, only to kv %s", name, verb, strings.Join(verbs, ", kv "))
-		}
-	}
-
 	db, err := newClient(c)
 	if err != nil {
 		return err
 	}
 
+	operand := ""
+	if len(operands) > 0 {
+		operand = operands[0]
+	}
+	prefix := c.String("prefix")
+
 	switch verb {
 	case "get":
-		return printValue(c, db, out, key)
-	case "list":
-		return printList(c.Context, db, out, key)
-	case "watch":
-		watch := watchKey
-		if c.Bool("prefix") {
-			watch = watchPrefix
-		}
-		if err := watch(c.Context, db, out, key); c.Context.Err() == nil {
-			return err
-		}
-		return nil
+		return printValue(c, db, out, operand)
 	case "put":
-		return putKey(c, db, key, args[2:])
+		return putKey(c, db, operand, operands[1:])
 	case "add":
-		return addToKey(c, db, out, key, args[2:])
+		return addToKey(c, db, out, operand, operands[1:])
 	case "delete":
-		_, err := writeKey(c, db, key, client.Delete(key))
+		_, err := writeKey(c, db, operand, client.Delete(operand))
 		return err
+	case "delete --prefix":
+		return deletePrefix(c, db, out, prefix)
+	case "list", "list --prefix":
+		return printList(c, db, out, cmp.Or(operand, prefix))
+	case "watch":
+		return unlessInterrupted(c.Context, watchKey(c.Context, db, out, operand))
+	case "watch --prefix":
+		return unlessInterrupted(c.Context, watchPrefix(c.Context, db, out, prefix))
+	case "txn":
+		return runTxn(c.Context, db, out)
+	case "import":
+		return importKeys(c, db, out, operand)
 	}
-	return usage
+	return errKVUsage
+}
+
+// parseKVArgs returns the key of an entry in kvVerbs and its operands. It fails unless the entry
+// accepts those operands and the flags that are set.
+func parseKVArgs(c *cli.Context) (verb string, operands []string, err error) {
+	args := c.Args().Slice()
+	if i := slices.Index(args, "--"); i >= 0 { // package cli does not strip a -- that follows an operand
+		args = slices.Delete(args, i, i+1)
+	}
+	if len(args) == 0 {
+		return "", nil, errKVUsage
+	}
+
+	verb, operands = args[0], args[1:]
+	if _, ok := kvVerbs[verb+" --prefix"]; ok && c.IsSet("prefix") {
+		verb += " --prefix"
+	}
+	accepted, ok := kvVerbs[verb]
+	if !ok || len(operands) < accepted.minOperands || len(operands) > accepted.maxOperands {
+		return "", nil, errKVUsage
+	}
+
+	for _, flag := range c.LocalFlagNames() {
+		var verbs []string
+		for _, name := range slices.Sorted(maps.Keys(kvVerbs)) {
+			if slices.Contains(kvVerbs[name].flags, flag) {
+				verbs = append(verbs, name)
+			}
+		}
+		if len(verbs) > 0 && !slices.Contains(verbs, verb) {
+			return "", nil, fmt.Errorf("--%s does not apply to kv %s, only to kv %s", flag, verb, strings.Join(verbs, ", kv "))
+		}
+	}
+	return verb, operands, nil
+}
+
+// unlessInterrupted returns err, or nil if ctx is done.
+func unlessInterrupted(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
 }
 
 // putKey stores the first operand under key. If there are no operands, it reads the value from
@@ -149,21 +220,42 @@ func addToKey(c *cli.Context, db *client.Client, out io.Writer, key string, oper
 	return err
 }
 
+// runTxn runs the transaction on stdin and prints the response.
+func runTxn(ctx context.Context, db *client.Client, out io.Writer) error {
+	txn, err := readStdin(ctx)
+	if err != nil {
+		return err
+	}
+	if strings.TrimSpace(txn) == "" {
+		return errors.New(`no transaction on stdin; pass JSON such as {"then":[{"put":"a","value":"1"}]}`)
+	}
+
+	resp, err := db.DoJSON(ctx, []byte(txn))
+	_, writeErr := out.Write(resp)
+	return cmp.Or(err, writeErr)
+}
+
 // readStdin reads all of standard input, unless ctx is done first.
 func readStdin(ctx context.Context) (string, error) {
-	var value []byte
+	value, err := readUntilDone(ctx, func() ([]byte, error) { return io.ReadAll(os.Stdin) })
+	return string(value), err
+}
+
+// readUntilDone returns the result of read, unless ctx is done first.
+func readUntilDone[T any](ctx context.Context, read func() (T, error)) (T, error) {
+	var value T
 	done := make(chan error, 1)
 	go func() { // the read can't be interrupted, so this goroutine may live until the process exits
 		var err error
-		value, err = io.ReadAll(os.Stdin)
+		value, err = read()
 		done <- err
 	}()
 
 	select {
 	case err := <-done:
-		return string(value), err
+		return value, err
 	case <-ctx.Done():
-		return "", errors.New("interrupted while reading the value from standard input; nothing was written")
+		return *new(T), errors.New("interrupted while reading the input; nothing was written")
 	}
 }
 
@@ -186,10 +278,7 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([
 
 	results, err := db.Do(c.Context, ops...)
 	if errors.Is(err, client.ErrConditionFailed) {
-		return nil, exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
-	}
-	if errors.Is(err, client.ErrOutcomeUnknown) {
-		return nil, exitError{exitOutcomeUnknown, err.Error()}
+		return nil, fmt.Errorf("key %q was not changed: %w", key, err)
 	}
 	return results, err
 }
@@ -210,12 +299,17 @@ func printValue(c *cli.Context, db *client.Client, out io.Writer, key string) er
 	return err
 }
 
-func printList(ctx context.Context, db *client.Client, out io.Writer, prefix string) error {
-	for item, err := range db.List(ctx, prefix) {
+func printList(c *cli.Context, db *client.Client, out io.Writer, prefix string) error {
+	format := listLine
+	if c.Bool("json") {
+		format = jsonLine
+	}
+
+	for item, err := range db.List(c.Context, prefix) {
 		if err != nil {
 			return err
 		}
-		if _, err := io.WriteString(out, listLine(item)); err != nil {
+		if _, err := io.WriteString(out, format(item)); err != nil {
 			return err
 		}
 	}
@@ -258,6 +352,18 @@ func watchPrefix(ctx context.Context, db *client.Client, out io.Writer, prefix s
 
 func listLine(item client.Item) string {
 	return quoteIfUnsafe(item.Key) + "\t" + quoteIfUnsafe(item.Value) + "\n"
+}
+
+// jsonLine formats item like a key in a JSON backup. There is no header to say when the list was
+// taken, so it gives the expiry time instead of a TTL.
+func jsonLine(item client.Item) string {
+	b := kvjson.AppendField([]byte("{"), "key", []byte(item.Key))
+	b = kvjson.AppendField(append(b, ','), "value", []byte(item.Value))
+	b = fmt.Appendf(b, `,"etag":"\"%d\""`, item.ETag)
+	if !item.Expires.IsZero() {
+		b = fmt.Appendf(b, `,"expires":%q`, item.Expires.UTC().Round(time.Millisecond).Format(time.RFC3339Nano))
+	}
+	return string(b) + "}\n"
 }
 
 // quoteIfUnsafe quotes s if it could break up a line of output or send control sequences to a

@@ -97,8 +97,17 @@ func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 		"watch prints every change":                        testWatch,
 		"put is applied once if its response is lost":      testLostResponse,
 		"put writes nothing if interrupted":                testInterruptedPut,
+		"import skips or overwrites existing keys":         testImportExistingKeys,
+		"import keeps expiry times":                        testImportExpiry,
+		"import writes nothing from damaged input":         testImportDamagedInput,
+		"import accepts the output of list --json":         testImportList,
+		"import splits transactions that are too large":    testImportSplitsBatches,
+		"import can be repeated after a failure":           testImportResumes,
+		"delete --prefix handles any number of keys":       testDeletePrefix,
 		"list prints all pages":                            testListPagination,
 		"blocking commands survive an outage":              testOutage,
+		"txn prints the response":                          testTxn,
+		"txn is applied once if its response is lost":      testTxnLostResponse,
 
 		"lock is exclusive":                            testLockIsExclusive,
 		"lock kills the command when partitioned":      testLockHolderPartitioned,
@@ -117,14 +126,16 @@ func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 			test(t, cluster)
 		})
 	}
+
+	// Deleting every key is safe here, because parallel subtests only start once this function returns.
+	start(t, cluster.URL, "kv", "put", "a", "1").wantExit(0, "")
+	start(t, cluster.URL, "kv", "delete", "--prefix", "").wantExit(1, "")
+	start(t, cluster.URL, "kv", "delete", "--prefix", "", "--all").wantExit(0, "deleted 1 key\n")
 }
 
 func testVerbs(t *testing.T, c *nodetest.Cluster) {
 	const oddKey = "v/../a//b c?%+\xff"
-	put := start(t, c.URL, "kv", "put", oddKey)
-	_, _ = io.WriteString(put.stdin, "1\n2")
-	put.stdin.Close()
-	put.wantExit(0, "")
+	startWithInput(t, c.URL, "1\n2", "kv", "put", oddKey).wantExit(0, "")
 
 	for _, step := range []struct {
 		args   []string
@@ -155,6 +166,42 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 
 	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
 	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").wantExit(0, "")
+}
+
+// startWithInput is like start, but also passes input on stdin.
+func startWithInput(t *testing.T, url, input string, args ...string) *process {
+	t.Helper()
+	p := start(t, url, args...)
+	_, _ = io.WriteString(p.stdin, input)
+	p.stdin.Close()
+	return p
+}
+
+func testTxn(t *testing.T, c *nodetest.Cluster) {
+	for _, step := range []struct {
+		txn    string
+		status int
+		output string
+	}{
+		{`{"if":[{"key":"t/a","exists":false}],"then":[{"delete_prefix":"t/"}]}`, 0, `{"results":[{"deleted":0}]}` + "\n"},
+		{`{"then":[{"touch":"t/a","ttl":"1h"}]}`, 3,
+			`{"error":"precondition_failed","message":"nothing was written because these checks failed","failed":[{"key":"t/a"}]}` + "\n"},
+		{`{"then":[`, 1, ""},
+		{"", 1, ""},
+	} {
+		startWithInput(t, c.URL, step.txn, "kv", "txn").wantExit(step.status, step.output)
+	}
+}
+
+func testTxnLostResponse(t *testing.T, c *nodetest.Cluster) {
+	const increment = `{"then":[{"add":"txn-counter","by":1}]}`
+	broken := startLossyProxy(t, c.URL, func() bool { return true })
+
+	response := startWithInput(t, broken.URL+","+c.URL, increment, "kv", "txn").line()
+	if want := `"value":"1"`; !strings.Contains(response, want) {
+		t.Errorf("response = %s, want it to contain %s", response, want)
+	}
+	startWithInput(t, broken.URL, increment, "kv", "txn", "--timeout", "2s").wantExit(4, "")
 }
 
 func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {

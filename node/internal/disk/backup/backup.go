@@ -96,6 +96,9 @@ func Open(r io.Reader) (*Reader, error) {
 		return nil, err
 	}
 
+	if len(header) == 0 {
+		return nil, fmt.Errorf("%w: it is empty", ErrInvalid)
+	}
 	if bytes.HasPrefix(header, []byte(gzipMagic)) {
 		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrInvalid)
 	}

@@ -57,16 +57,16 @@ func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
 }
 
 // itemFields lists the fields allowed in an item. Only the key and value are required.
-var itemFields = []string{"key", "key_base64", "value", "value_base64", "etag", "writes", "ttl"}
+var itemFields = []string{"key", "key_base64", "value", "value_base64", "etag", "writes", "ttl", "expires"}
 
 // readJSON builds a new state machine from a JSON backup. Keys without an ETag are assigned a new
-// one.
+// one. If the backup does not say when it was taken, Info.Time is the current time.
 func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	m := new(kv.Machine)
 	m.BeginNewCluster(uint64(time.Now().UnixMicro())) // avoid reusing revisions
 
 	dec := json.NewDecoder(r)
-	var header jsonHeader
+	header := jsonHeader{Info: Info{Time: time.Now()}}
 	for n := 1; ; n++ {
 		var raw json.RawMessage
 		err := dec.Decode(&raw)
@@ -85,7 +85,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 			continue
 		}
 
-		if err := putJSON(m, raw); err != nil {
+		if err := putJSON(m, raw, header.Time); err != nil {
 			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
 		}
 	}
@@ -105,8 +105,8 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	return m, header.Info, nil
 }
 
-// putJSON parses one item from a JSON backup and adds it to m.
-func putJSON(m *kv.Machine, raw []byte) error {
+// putJSON parses one item from a JSON backup and adds it to m. taken is the time of the backup.
+func putJSON(m *kv.Machine, raw []byte, taken time.Time) error {
 	fields := make(map[string][]byte, 2)
 	it := kv.Item{Writes: 1}
 	err := kvjson.EachField(raw, itemFields, func(o *kvjson.Object, name string) (err error) {
@@ -117,6 +117,8 @@ func putJSON(m *kv.Machine, raw []byte) error {
 			it.Writes, err = readWrites(o)
 		case "ttl":
 			it.Deadline, err = readTTL(o) // the TTL is also the deadline, since the clock starts at zero
+		case "expires":
+			it.Deadline, err = readExpiry(o, taken)
 		default:
 			baseName := strings.TrimSuffix(name, "_base64")
 			if fields[baseName] != nil {
@@ -187,4 +189,18 @@ func readTTL(o *kvjson.Object) (uint64, error) {
 		return 0, fmt.Errorf("invalid ttl %q; use a duration between 0s and 8760h or omit the field", text)
 	}
 	return uint64(max(ttl, time.Millisecond)), nil
+}
+
+// readExpiry parses the "expires" field and returns the time left after taken, in nanoseconds.
+func readExpiry(o *kvjson.Object, taken time.Time) (uint64, error) {
+	text, err := o.Value("expires")
+	if err != nil {
+		return 0, err
+	}
+
+	expires, err := time.Parse(time.RFC3339, string(text))
+	if err != nil {
+		return 0, fmt.Errorf("invalid expires %q; use a time such as 2030-01-31T12:00:00Z or omit the field", text)
+	}
+	return uint64(min(max(expires.Sub(taken), time.Millisecond), kv.MaxTTL)), nil
 }

@@ -1,0 +1,121 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/urfave/cli/v2"
+)
+
+// importKeys loads the keys from the backup at path into the cluster.
+func importKeys(c *cli.Context, db *client.Client, out io.Writer, path string) error {
+	src, err := openBackup(path)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+
+	items, err := readUntilDone(c.Context, func() (iter.Seq2[client.Item, error], error) {
+		return readItems(src, c.String("prefix"))
+	})
+	if err != nil {
+		return err
+	}
+
+	im := importer{db: db, overwrite: c.Bool("overwrite")}
+	return writeInBatches(c, out, items, im.write, im.summary)
+}
+
+// readItems reads and verifies a whole backup, then returns an iterator over its keys under prefix.
+func readItems(src *os.File, prefix string) (iter.Seq2[client.Item, error], error) {
+	state, info, err := backup.ReadState(src)
+	if err != nil {
+		return nil, fmt.Errorf("nothing was imported from %s: %w", src.Name(), err)
+	}
+
+	return func(yield func(client.Item, error) bool) {
+		for key, stored := range state.Items().All(prefix, "") {
+			item := client.Item{Key: key, Value: string(stored.Value)}
+			if stored.Deadline != 0 {
+				item.Expires = info.Time.Add(time.Duration(stored.Deadline) - time.Duration(state.Now()))
+			}
+			if !yield(item, nil) {
+				return
+			}
+		}
+	}, nil
+}
+
+// An importer writes items to a cluster and counts the outcomes.
+type importer struct {
+	db        *client.Client
+	overwrite bool
+
+	written, existing, expired int
+}
+
+func (im *importer) summary() string {
+	return fmt.Sprintf("wrote %s; skipped %d existing and %d expired", formatKeyCount(im.written), im.existing, im.expired)
+}
+
+// write implements batchWriter. Unless overwrite is set, each put is conditional, so that it cannot
+// replace a key that another client has just created.
+func (im *importer) write(ctx context.Context, batch []client.Item) error {
+	exists := make(map[string]bool)
+	for {
+		ops, expired := im.transaction(batch, exists)
+		var results []client.Result
+		var err error
+		if len(ops) > 0 {
+			results, err = im.db.Do(ctx, ops...)
+		}
+		if err == nil {
+			im.written += len(results)
+			im.existing += len(exists)
+			im.expired += expired
+			return nil
+		}
+
+		// If some keys exist, try again without them.
+		rejection, ok := errors.AsType[*client.Error](err)
+		if !ok || len(rejection.Failed) == 0 {
+			return err
+		}
+		for _, check := range rejection.Failed {
+			exists[check.Key] = true
+		}
+	}
+}
+
+// transaction returns the operations that write batch, except for the keys in exists. It also leaves
+// out and counts the keys that have expired or have less than the minimum TTL left.
+func (im *importer) transaction(batch []client.Item, exists map[string]bool) (ops []client.Op, expired int) {
+	for _, item := range batch {
+		if exists[item.Key] {
+			continue
+		}
+
+		var ttl time.Duration
+		if !item.Expires.IsZero() {
+			ttl = min(time.Until(item.Expires), kv.MaxTTL) // the backup's clock may be ahead of ours
+			if ttl < time.Second {
+				expired++
+				continue
+			}
+		}
+
+		ops = append(ops, client.Put(item.Key, item.Value, ttl))
+		if !im.overwrite {
+			ops = append(ops, client.IfAbsent(item.Key))
+		}
+	}
+	return ops, expired
+}
