@@ -107,6 +107,12 @@ func TestErrorsSuggestAFix(t *testing.T) {
 		{"POST", "/kv/txn", `{"then":[{"delete_prefix":"dir/"}]}`, "in pages"},
 		{"GET", "/kv/dir/?recurse", "", "/kv?prefix="},
 		{"DELETE", "/kv/dir/?recurse=true", "", "delete_prefix"},
+		{"DELETE", "/kv?prefix=dir/", "", "delete_prefix"},
+		{"DELETE", "/kv/?prefix=dir/", "", "delete_prefix"},
+		{"PUT", "/kv/a?ttl=7d", "", "168h"},
+		{"POST", "/kv", `{"key":"a","value":"","ttl":30}`, "30s"},
+		{"POST", "/kv/txn", `{"then":[{"put":"a","value":"","ttl":30}]}`, "30s"},
+		{"POST", "/kv/batch", `{"writes":[{"idempotency_key":"k","put":"a","value":"","ttl":30}]}`, "30s"},
 	} {
 		if got := c.Do(tt.method, tt.path, tt.body).Body; !strings.Contains(got, tt.want) {
 			t.Errorf("%s %s with body %s: response = %s, want it to contain %q", tt.method, tt.path, tt.body, got, tt.want)

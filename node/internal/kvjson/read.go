@@ -140,6 +140,9 @@ func (o *Object) Value(name string) ([]byte, error) {
 func (o *Object) text(name string) ([]byte, error) {
 	rest := o.skipSpace()
 	if !o.accept('"') {
+		if name == "ttl" { // many other APIs take a number of seconds
+			return nil, o.unexpected(name, `a string with a unit, such as "30s"`)
+		}
 		return nil, o.unexpected(name, "a string")
 	}
 
