@@ -61,7 +61,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"syscall"
 	"time"
 )
 
@@ -75,8 +74,9 @@ type Config struct {
 	// Token is the access token's secret. It defaults to DENGINE_TOKEN.
 	Token string
 
-	// Certs is a directory containing ca.crt, whose CAs are trusted in addition to the system's. If
-	// set, addresses without a scheme use TLS. It defaults to DENGINE_CERTS unless Transport is set.
+	// Certs is the path of ca.crt or of its directory. The CAs in that file are trusted in addition to
+	// the system's. If set, addresses without a scheme use TLS. It defaults to DENGINE_CERTS unless
+	// Transport is set.
 	Certs string
 
 	// Transport, if set, is used to send requests, for example with a custom dialer or TLS
@@ -150,8 +150,8 @@ func New(cfg Config) (*Client, error) {
 	scheme := "http://"
 	if c.transport == nil {
 		transport := newTransport()
-		if dir := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); dir != "" {
-			roots, err := loadRootCAs(dir)
+		if certs := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); certs != "" {
+			roots, err := loadRootCAs(certs)
 			if err != nil {
 				return nil, err
 			}
@@ -195,13 +195,13 @@ func isServerURL(rawURL string) bool {
 	return u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// loadRootCAs returns a pool containing the system's CAs and those in dir/ca.crt.
-func loadRootCAs(dir string) (*x509.CertPool, error) {
-	file := filepath.Join(dir, "ca.crt")
-	pem, err := os.ReadFile(file)
-	if errors.Is(err, syscall.ENOTDIR) {
-		return nil, fmt.Errorf("certs: %s is a file; specify the directory that contains ca.crt", dir)
+// loadRootCAs returns a pool containing the system's CAs and those in file. If file is a directory, it
+// reads the ca.crt in it.
+func loadRootCAs(file string) (*x509.CertPool, error) {
+	if info, err := os.Stat(file); err == nil && info.IsDir() {
+		file = filepath.Join(file, "ca.crt")
 	}
+	pem, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("certs: %w", err)
 	}

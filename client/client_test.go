@@ -30,8 +30,9 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 		{client.Config{Token: "a\nb"}, "line break"},
 		{client.Config{Timeout: -time.Second}, "positive"},
 		{client.Config{Consistency: "weak"}, "want linearizable or eventual"},
-		{client.Config{Certs: "missing"}, "missing/ca.crt"},
-		{client.Config{Certs: "client.go"}, "specify the directory"},
+		{client.Config{Certs: "missing"}, "missing: no such file"},
+		{client.Config{Certs: "python"}, "python/ca.crt"},
+		{client.Config{Certs: "client.go"}, "no PEM certificate"},
 		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "mutually exclusive"},
 	} {
 		if _, err := client.New(tt.cfg); err == nil || !strings.Contains(err.Error(), tt.want) {

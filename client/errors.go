@@ -92,5 +92,5 @@ func parseError(resp response) *Error {
 
 // unexpectedResponse returns the error for a response that cannot have come from dengine.
 func unexpectedResponse(reason string) error {
-	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url", reason)
+	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url or DENGINE_URL", reason)
 }

@@ -36,7 +36,7 @@ class Client:
         """Creates a client without connecting. Raises TypeError, ValueError or OSError if a setting is invalid.
 
         url gives the addresses of balancers or nodes, as a list or a comma-separated string. token is the
-        access token's secret. certs is a directory containing ca.crt; if it is set, addresses without a
+        access token's secret. certs is the path of ca.crt or its directory; if set, addresses without a
         scheme use TLS. They default to DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and DENGINE_CERTS.
         ca.crt is read only once, so restart your application after changing the cluster's CA.
 

@@ -305,9 +305,8 @@ class _ResponseReader(io.RawIOBase):
 
 
 def _read_ca(certs: str | os.PathLike[str]) -> str:
-    if os.path.isfile(certs):
-        raise NotADirectoryError(f"certs: {certs} is a file; specify the directory that contains ca.crt")
-    with open(os.path.join(certs, "ca.crt"), encoding="ascii") as file:
+    path = os.path.join(certs, "ca.crt") if os.path.isdir(certs) else certs
+    with open(path, encoding="ascii") as file:
         return file.read()
 
 

@@ -2,9 +2,11 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
+	"regexp"
 	"strings"
 	"time"
 
@@ -23,7 +25,7 @@ func clientFlags(extra ...cli.Flag) []cli.Flag {
 			EnvVars: []string{"DENGINE_URL"},
 		},
 		&cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
-			"If the cluster requires a token, put the secret in DENGINE_TOKEN.", EnvVars: []string{"DENGINE_CERTS"}},
+			"You can also give the path of the file itself. If the cluster requires a token, put the secret in DENGINE_TOKEN.", EnvVars: []string{"DENGINE_CERTS"}},
 		&cli.DurationFlag{Name: "timeout", Usage: "give up on a request, including retries, after `DURATION`", Value: 15 * time.Second},
 	}, extra...)
 }
@@ -41,6 +43,22 @@ func newClient(c *cli.Context) (*client.Client, error) {
 	cfg.URLs = strings.Split(c.String("url"), ",")
 	cfg.Certs = c.String("certs")
 	return client.New(cfg)
+}
+
+// errorCodeRE matches the codes in dengine's error responses.
+var errorCodeRE = regexp.MustCompile(`^[a-z_]+$`)
+
+// suggestURL adds a hint to an error from the client if there is no sign that it reached dengine. The
+// default port is a popular one, so another program may have responded.
+func suggestURL(c *cli.Context, err error) error {
+	foreign := errors.Is(err, client.ErrUnavailable)
+	if rejection, ok := errors.AsType[*client.Error](err); ok {
+		foreign = !errorCodeRE.MatchString(rejection.Code)
+	}
+	if !foreign || c.IsSet("at") || c.Context.Err() != nil {
+		return err
+	}
+	return fmt.Errorf("%w; if dengine is at another address, set DENGINE_URL or --url", err)
 }
 
 // newSocketClient returns a client that connects through the socket in the data directory dir. It

@@ -89,7 +89,7 @@ a write is unknown.
 			&cli.BoolFlag{Name: "overwrite", Usage: "import: replace existing keys instead of skipping them"},
 		),
 		Action: func(c *cli.Context) error {
-			err := runKV(c, stdout)
+			err := suggestURL(c, runKV(c, stdout))
 			switch {
 			case errors.Is(err, client.ErrConditionFailed):
 				return exitError{exitConditionFailed, err.Error()}

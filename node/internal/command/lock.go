@@ -97,7 +97,7 @@ func runLock(c *cli.Context) error {
 	case errors.Is(err, client.ErrLockHeld):
 		return exitError{exitLockHeld, err.Error() + "; use --wait to wait for it"}
 	case err != nil:
-		return err
+		return suggestURL(c, err)
 	}
 
 	cmd.Env = append(os.Environ(), envLockKey+"=locks/"+args[0], envLockToken+"="+strconv.FormatUint(lock.ETag, 10),

@@ -44,6 +44,7 @@ func memberCommand(
 			&cli.DurationFlag{Name: "timeout", Usage: "give up after `DURATION`", Value: 15 * time.Second},
 			jsonFlag,
 			certsFlag,
+			urlFlag,
 		},
 		Action: func(c *cli.Context) error {
 			maxArgs := len(strings.Fields(operands))

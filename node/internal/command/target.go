@@ -37,6 +37,11 @@ const atAnyNodeUsage = "any node's health address (HOST:PORT) or data directory"
 var certsFlag = &cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
 	"Required if the admin-listen port uses TLS. If it requires a token, put the secret in DENGINE_TOKEN."}
 
+// urlFlag rejects --url with an explanation. It is shared by the commands that need --at instead.
+var urlFlag = &cli.StringFlag{Name: "url", Hidden: true, Action: func(c *cli.Context, _ string) error {
+	return fmt.Errorf("--url only applies to kv and lock; %s contacts a single node, so pass its data directory or address to --at", c.Command.Name)
+}}
+
 // atUsage describes the --at values that are acceptable for p.
 func (p purpose) atUsage() string {
 	if p == toInspect {
