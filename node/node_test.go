@@ -466,3 +466,19 @@ func TestNodeShutsDownIfDataDirDisappears(t *testing.T) {
 		return errors.New("still accepting connections")
 	})
 }
+
+// The balancer buffers a marked response, so an ordinary route must not be able to send the mark.
+func TestOnlyTransactionalResponsesAreMarked(t *testing.T) {
+	t.Parallel()
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/tx", func(*node.Tx, http.ResponseWriter, *http.Request) {})
+		n.Handle("/plain", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Dengine-Transactional", "true")
+		}))
+	})
+
+	for _, method := range []string{"GET", "POST"} {
+		wantHeader(t, method+" /tx", send(t, method, url+"/tx"), "Dengine-Transactional", "true")
+		wantHeader(t, method+" /plain", send(t, method, url+"/plain"), "Dengine-Transactional", "")
+	}
+}

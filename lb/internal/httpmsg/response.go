@@ -17,8 +17,8 @@ const (
 	// headers.
 	MaxSmallRequest = 16 << 10
 
-	// MaxSmallResponse is the size of the largest response body that is buffered before being
-	// forwarded. Buffering frees the backend connection sooner.
+	// MaxSmallResponse is the size of the largest response body that is buffered without
+	// reserving memory for it.
 	MaxSmallResponse = 64 << 10
 )
 
@@ -43,10 +43,11 @@ type Response struct {
 	Upgrade   []byte // the protocol being switched to, if Status is 101
 
 	// These fields come from headers that dengine nodes set.
-	FromNode   bool
-	Outcome    protocol.Outcome
-	Sequence   uint64 // the write's sequence number if the state machine produced the result, or zero
-	Operations int    // number of reads or writes in a batch; 0 for other requests
+	FromNode      bool
+	Transactional bool // the response is from a transactional route
+	Outcome       protocol.Outcome
+	Sequence      uint64 // the write's sequence number if the state machine produced the result, or zero
+	Operations    int    // number of reads or writes in a batch; 0 for other requests
 
 	parsed    fasthttp.ResponseHeader
 	chunks    http1.ChunkReader
@@ -198,6 +199,7 @@ func (r *Response) readFields() error {
 	r.options = r.options[:0]
 	r.Upgrade = nil
 	r.FromNode = false
+	r.Transactional = false
 	r.Outcome = ""
 	r.Sequence = 0
 	r.Operations = 0
@@ -213,6 +215,8 @@ func (r *Response) readFields() error {
 			r.KeepAlive = false // the connection is, or is about to be, tied to one user
 		case http1.EqualFold(name, protocol.HeaderNode):
 			r.FromNode = true
+		case http1.EqualFold(name, protocol.HeaderTransactional):
+			r.Transactional = true
 		case http1.EqualFold(name, protocol.HeaderOutcome):
 			r.Outcome = protocol.ParseOutcome(value)
 		case http1.EqualFold(name, protocol.HeaderOperations):

@@ -31,7 +31,9 @@ func (x *exchange) forwardResponse() (streamed bool) {
 	})
 
 	switch {
-	case x.attempt.conn == nil: // the body is fully buffered
+	case len(x.buffers.chunks) > 0:
+		x.sendChunks()
+	case x.attempt.conn == nil: // the body is small and fully buffered
 		x.record.Bytes = int64(len(x.attempt.body))
 		x.client.Response.SetBody(x.attempt.body)
 		return false
@@ -43,6 +45,31 @@ func (x *exchange) forwardResponse() (streamed bool) {
 
 	x.record.Streamed = true
 	return true
+}
+
+// sendChunks arranges for the server to forward a large body that has been buffered.
+func (x *exchange) sendChunks() {
+	x.releaseSeq() // a slow client must not tie up a slot
+	x.untrackLongRunning()
+
+	length := x.buffers.response.Length
+	write := func(w io.Writer) error {
+		for _, chunk := range x.buffers.chunks {
+			n, err := w.Write(chunk[:min(len(chunk), length-int(x.record.Bytes))])
+			x.record.Bytes += int64(n)
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+
+	x.client.Send(length, write, func() {
+		if x.record.Bytes < int64(length) {
+			x.record.Note = "broken: " + errClientStalled.Error()
+		}
+		x.finish()
+	})
 }
 
 // streamResponse arranges for the server to forward the response body as it arrives.

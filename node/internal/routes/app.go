@@ -35,7 +35,9 @@ func (a *app) Serve(r httpapi.AppRequest) {
 	route, isTx := handler.(*txRoute)
 	switch {
 	case isTx:
-		r.Respond(a.serveTx(r, req, route))
+		resp := a.serveTx(r, req, route)
+		resp.IsTransactional = true
+		r.Respond(resp)
 	case r.HasSequence():
 		_ = r.Exchange.BufferAll() // drain the body so that the balancer can reuse the connection
 		r.Respond(r.API.Reject(errHasSequence))
