@@ -130,6 +130,7 @@ func (dc *dedupCluster) checkExecutedOnce(t testing.TB, path string, attempts in
 
 func writeError(ctx *fasthttp.RequestCtx, status int, code, outcome string) {
 	ctx.SetStatusCode(status)
+	ctx.Response.Header.Set("Dengine-Error", code)
 	ctx.Response.Header.Set("Dengine-Outcome", outcome)
 	ctx.SetBodyString(fmt.Sprintf(`{"error":%q,"message":"m"}`, code))
 }

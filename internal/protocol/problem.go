@@ -91,6 +91,7 @@ func MustJSON(v any) []byte {
 func (p *Problem) Fill(r *fasthttp.Response) {
 	r.SetStatusCode(p.Status)
 	r.Header.SetContentType("application/json")
+	r.Header.Set(HeaderError, p.Code)
 
 	if p.Status == fasthttp.StatusUnauthorized {
 		r.Header.Set(fasthttp.HeaderWWWAuthenticate, "Bearer")

@@ -44,7 +44,8 @@ type Response struct {
 
 	// These fields come from headers that dengine nodes set.
 	FromNode      bool
-	Transactional bool // the response is from a transactional route
+	Transactional bool   // the response is from a transactional route
+	ErrorCode     []byte // see protocol.HeaderError
 	Outcome       protocol.Outcome
 	Sequence      uint64 // the write's sequence number if the state machine produced the result, or zero
 	Operations    int    // number of reads or writes in a batch; 0 for other requests
@@ -200,6 +201,7 @@ func (r *Response) readFields() error {
 	r.Upgrade = nil
 	r.FromNode = false
 	r.Transactional = false
+	r.ErrorCode = nil
 	r.Outcome = ""
 	r.Sequence = 0
 	r.Operations = 0
@@ -217,6 +219,8 @@ func (r *Response) readFields() error {
 			r.FromNode = true
 		case http1.EqualFold(name, protocol.HeaderTransactional):
 			r.Transactional = true
+		case http1.EqualFold(name, protocol.HeaderError):
+			r.ErrorCode = value
 		case http1.EqualFold(name, protocol.HeaderOutcome):
 			r.Outcome = protocol.ParseOutcome(value)
 		case http1.EqualFold(name, protocol.HeaderOperations):

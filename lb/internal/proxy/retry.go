@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/traffic"
@@ -171,9 +170,10 @@ func (x *exchange) recordFailedAttempt(result retry.Attempt) {
 		return
 	}
 
-	code := protocol.ParseProblem(x.attempt.body).Code
-	cause := strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, code))
-	if result.Kind != retry.Responded {
+	var cause string
+	if result.Kind == retry.Responded {
+		cause = strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, x.responseProblem().Code))
+	} else {
 		cause = x.attemptProblem(result).Message
 	}
 	x.record.Tries = append(x.record.Tries, traffic.FailedAttempt{

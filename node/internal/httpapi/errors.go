@@ -24,6 +24,12 @@ type errorMapping struct {
 
 const unavailable = http.StatusServiceUnavailable
 
+// Codes of the errors that depend on the state of a key.
+const (
+	codeKeyNotFound        = "key_not_found"
+	codePreconditionFailed = "precondition_failed"
+)
+
 // errorMappings maps node errors to HTTP responses. Order matters: if an error matches several
 // entries, the first one wins.
 var errorMappings = []errorMapping{
@@ -130,6 +136,7 @@ func (a *API) Fail(err error, isWrite bool) Response {
 		Status:    mapping.status,
 		Index:     a.node.AppliedIndex(),
 		mediaType: jsonType,
+		errorCode: mapping.code,
 		Body:      mustJSON(json.Marshal(body)),
 	}
 

@@ -245,7 +245,7 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 // failedChecksBody returns the body of a 412 response. numbers holds an (index, revision) pair for
 // each failed check.
 func failedChecksBody(t *kv.Txn, numbers []int64) []byte {
-	b := []byte(`{"error":"precondition_failed",` +
+	b := []byte(`{"error":"` + codePreconditionFailed + `",` +
 		`"message":"nothing was written because these checks failed","failed":[`)
 	for i := 0; i+1 < len(numbers); i += 2 {
 		if i > 0 {
