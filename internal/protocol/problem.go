@@ -15,7 +15,6 @@ const (
 	CodeNotLeader         = "not_leader"
 	CodeNoLeader          = "no_leader"
 	CodeLeaderUnreachable = "leader_unreachable"
-	CodeBehind            = "behind"
 	CodeStarting          = "starting"
 	CodeShuttingDown      = "shutting_down"
 	CodeOutOfService      = "out_of_service"

@@ -51,6 +51,7 @@ func (q *HoldQueue) release(client netip.Addr, size int) {
 type holdState struct {
 	readDeadline time.Time // overall deadline for a read, covering all attempts
 	holdDeadline time.Time // when to stop waiting for a backend
+	triedSince   time.Time // when the first backend in buffers.tried was tried
 	holds        int       // times held so far; used as the backoff exponent
 	extended     bool      // holdDeadline has been extended after losing a leader
 }

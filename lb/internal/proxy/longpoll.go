@@ -61,6 +61,7 @@ func (x *exchange) checkStopping(now time.Time) error {
 func (x *exchange) resetPollRetries() {
 	if x.pollWait > 0 && time.Since(x.attempt.start) >= checkInterval {
 		x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
+		x.holding.triedSince = x.attempt.start
 		x.holding.holds = 0
 	}
 }

@@ -42,8 +42,8 @@ type Attempt struct {
 	Status  int  // HTTP status, if there was a response
 	Outcome protocol.Outcome
 
-	// Unready is set if a dengine node returned a temporary 503 because it has no leader, is
-	// starting up or shutting down, or cannot catch up during a failover.
+	// Unready is set if a dengine node returned a temporary 503 because it has no leader or is
+	// starting up or shutting down, or if it rejected a read during a failover.
 	Unready bool
 
 	// Decided is set if the response is the state machine's result for the write's sequence number,

@@ -84,7 +84,7 @@ var errorMappings = []errorMapping{
 		"this node is shutting down; use another node"},
 	{consensus.ErrStarting, unavailable, protocol.CodeStarting,
 		"this node is not serving yet; try again shortly or use another node"},
-	{consensus.ErrBehind, unavailable, protocol.CodeBehind,
+	{consensus.ErrBehind, unavailable, "behind",
 		"this node has not caught up to the requested index; try again or use another node"},
 	{context.Canceled, unavailable, "timeout",
 		"the request was not executed in time and will not be executed later; try again"},
