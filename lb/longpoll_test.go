@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -44,4 +45,40 @@ func TestLongPollsReturnEarlyOnlyAtShutdown(t *testing.T) {
 	if resp := await(t, poll); resp.body != "cut short" {
 		t.Errorf("long poll during shutdown: body = %q, want %q", resp.body, "cut short")
 	}
+}
+
+// Each outage is shorter than the hold timeout, but together they are longer.
+func TestLongPollIsHeldThroughSeveralOutages(t *testing.T) {
+	t.Parallel()
+	const outages, outageLength = 4, 600 * time.Millisecond
+	n := startNode(t, "n1")
+	n.becomeLeader(1)
+	var attempts atomic.Int64
+	reject := make(chan struct{})
+	n.setHandler(func(ctx *fasthttp.RequestCtx) {
+		if string(ctx.Path()) != "/kv/a" || attempts.Add(1) > outages {
+			return
+		}
+		select {
+		case <-reject:
+			writeError(ctx, 503, "no_leader", "")
+		case <-t.Context().Done():
+		}
+	})
+	cfg := config(n)
+	cfg.HoldTimeout = 2 * time.Second
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "n1")
+
+	poll := doAsync(client(t), "GET", bal.url("/kv/a?wait=25s"), "")
+	for i := range int64(outages) {
+		eventually(t, "the poll to reach the node", func() bool { return attempts.Load() == i+1 })
+		<-time.After(150 * time.Millisecond) // a quick rejection would be part of the same outage
+		makeUnready(n)
+		bal.waitForView(t, 0, "")
+		reject <- struct{}{}
+		<-time.After(outageLength)
+		n.becomeLeader(uint64(i + 2))
+	}
+	wantStatus(t, await(t, poll), 200)
 }

@@ -54,6 +54,8 @@ type holdState struct {
 	triedSince   time.Time // when the first backend in buffers.tried was tried
 	holds        int       // times held so far; used as the backoff exponent
 	extended     bool      // holdDeadline has been extended after losing a leader
+
+	heldEarlier time.Duration // time that a long poll was held during earlier outages
 }
 
 type waitResult uint8
@@ -76,8 +78,9 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 
 	start := time.Now()
 	if x.isRead { // time spent in backends does not count towards HoldTimeout
-		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.settings.HoldTimeout-x.record.Held))
-		if x.record.Held > x.settings.HoldTimeout { // used up by connection attempts
+		held := x.record.Held - x.holding.heldEarlier
+		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.settings.HoldTimeout-held))
+		if held > x.settings.HoldTimeout { // used up by connection attempts
 			return nil, waitExpired
 		}
 	}

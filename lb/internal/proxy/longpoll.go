@@ -56,12 +56,17 @@ func (x *exchange) checkStopping(now time.Time) error {
 	return errDraining
 }
 
-// resetPollRetries resets a long poll's backoff and its list of tried backends if the last attempt
-// lasted a while. This lets one poll survive many failovers.
-func (x *exchange) resetPollRetries() {
-	if x.pollWait > 0 && time.Since(x.attempt.start) >= checkInterval {
-		x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
-		x.holding.triedSince = x.attempt.start
-		x.holding.holds = 0
+// resetPollRetries makes a long poll's retries start over if the last attempt lasted a while. This
+// lets one poll survive many failovers.
+func (x *exchange) resetPollRetries(result retry.Attempt) {
+	if x.pollWait == 0 || time.Since(x.attempt.start) < checkInterval {
+		return
+	}
+
+	x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
+	x.holding.triedSince = x.attempt.start
+	x.holding.holds = 0
+	if result.Sent { // a slow dial does not mean that the previous outage is over
+		x.holding.heldEarlier = x.record.Held
 	}
 }

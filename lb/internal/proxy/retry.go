@@ -40,7 +40,7 @@ func (x *exchange) tryBackends() bool {
 
 		result := x.send(backend, needsNewConn)
 		x.reportAttempt(&result)
-		x.resetPollRetries()
+		x.resetPollRetries(result)
 
 		if x.seqDeclined(result) {
 			x.dropConn()
