@@ -51,7 +51,7 @@ func (q *HoldQueue) release(client netip.Addr, size int) {
 type holdState struct {
 	readDeadline time.Time // overall deadline for a read, covering all attempts
 	holdDeadline time.Time // when to stop waiting for a backend
-	triedSince   time.Time // when the first backend in buffers.tried was tried
+	triedSince   time.Time // when buffers.tried was last reset
 	holds        int       // times held so far; used as the backoff exponent
 	extended     bool      // holdDeadline has been extended after losing a leader
 
@@ -90,12 +90,13 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 	}
 	backoffUntil := start.Add(x.backoff())
 	epoch := x.dedup.epoch
-	x.buffers.tried = x.buffers.tried[:0] // give every backend another chance
 	x.holding.holds = min(x.holding.holds+1, 10)
 
 	for {
+		now := time.Now()
+		x.resetTried(now)
 		view := x.view()
-		wakeAt := time.Now().Add(checkInterval)
+		wakeAt := now.Add(checkInterval)
 		backend := x.pickBackend(view)
 
 		// The backoff only protects the backend we just tried, so skip it if there is a new leader.

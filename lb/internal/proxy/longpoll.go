@@ -66,6 +66,7 @@ func (x *exchange) resetPollRetries(result retry.Attempt) {
 	x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
 	x.holding.triedSince = x.attempt.start
 	x.holding.holds = 0
+	x.forgetLosses()
 	if result.Sent { // a slow dial does not mean that the previous outage is over
 		x.holding.heldEarlier = x.record.Held
 	}

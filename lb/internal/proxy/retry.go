@@ -1,13 +1,11 @@
 package proxy
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/dengine/dengine/lb/internal/retry"
-	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/traffic"
 )
 
@@ -20,6 +18,7 @@ func (x *exchange) tryBackends() bool {
 	}
 
 	now := time.Now() // excludes the time spent buffering the body
+	x.holding.triedSince = now
 	x.holding.readDeadline = now.Add(x.timeout())
 	x.holding.holdDeadline = now.Add(x.holdTimeout())
 
@@ -99,17 +98,17 @@ func (x *exchange) tryBackends() bool {
 // decide returns what to do after an attempt. It also updates the state that later attempts depend
 // on: whether the request has been sent, whether the write is in doubt, and the hold deadline.
 func (x *exchange) decide(result retry.Attempt) retry.Verdict {
-	lostTwice := x.recordLoss(result)
+	x.recordLoss(result)
 	situation := retry.Situation{
 		Class:         x.record.Class,
 		Attempt:       result,
 		CanResend:     x.upload == nil || !result.Sent,
-		HeldBefore:    x.holding.holds > 0,
 		HasSeq:        x.hasSeq(),
 		InDoubtBefore: x.dedup.inDoubt,
 		IsAppRequest:  x.isAppRequest,
 		SentBefore:    x.sent && !x.isRoute,
-		MayCrashNodes: lostTwice,
+		MayCrashNodes: x.lostOnTwoNodes,
+		LostAgain:     x.lostAgain,
 	}
 
 	x.sent = x.sent || result.Sent
@@ -139,26 +138,6 @@ func (x *exchange) decide(result retry.Attempt) retry.Verdict {
 	situation.HasAlternative = x.pickAlternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
 	return retry.Decide(situation)
-}
-
-// A loss identifies a node on which a request was lost, meaning that the connection broke after the
-// request was sent.
-type loss struct {
-	backend *routing.Backend
-	term    uint64 // distinguishes a leader from itself after a restart; zero for reads
-}
-
-// recordLoss remembers the first node on which a route request is lost. It reports whether the
-// request has now been lost on a second node, in which case its handler may be crashing them. We
-// count nodes rather than attempts because a dying node can lose the same request on several
-// connections.
-func (x *exchange) recordLoss(result retry.Attempt) bool {
-	if !x.isRoute || !result.Sent || result.Kind != retry.Broken {
-		return false
-	}
-	latest := loss{x.attempt.backend, x.dedup.term}
-	x.firstLoss = cmp.Or(x.firstLoss, latest)
-	return latest != x.firstLoss
 }
 
 // maxLoggedAttempts limits the number of failed attempts listed in an access log entry.

@@ -85,7 +85,6 @@ type Situation struct {
 	CanResend      bool // the whole request is still available to resend
 	HasAlternative bool // another backend is available now; always false for leader-only writes
 	HasTime        bool // there is time for another attempt
-	HeldBefore     bool // the request has already been held at least once
 	HasSeq         bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
 	IsAppRequest   bool // for another service or a route, rather than the node API
@@ -93,6 +92,10 @@ type Situation struct {
 	// MayCrashNodes is set once a route request has been lost on two nodes. Its handler may have
 	// crashed them, so it must not be sent to a third.
 	MayCrashNodes bool
+
+	// LostAgain is set once a backend has lost a read for the second time, not counting retries during
+	// the same crash. The read may be what crashes it, so it must not be held for another round.
+	LostAgain bool
 
 	// SentBefore is set if an earlier attempt reached a backend. It is never set for route
 	// requests, whose retries are limited by MayCrashNodes instead.
@@ -150,14 +153,10 @@ func Decide(s Situation) Verdict {
 		return RetrySame // the backend probably closed the connection while it was idle
 	case s.HasAlternative:
 		return RetryOther
-	case !a.Sent, a.Kind == TimedOut:
-		return Hold // the request was never sent or is failing over, and has nowhere to go yet
-	case a.Kind == Broken && !s.HeldBefore:
-		// Several backends can fail in a row, so wait for one to recover. Do this only once, in
-		// case the read itself is what breaks them.
-		return Hold
+	case s.LostAgain:
+		return Fail
 	}
-	return Fail
+	return Hold // several backends can fail in a row, so wait for one to recover
 }
 
 // decideResponse decides whether to forward a response or retry in the hope of a better one.
@@ -182,7 +181,7 @@ func decideResponse(s Situation) Verdict {
 		return Forward // a service may have its own reasons for a 503
 	case s.HasAlternative:
 		return RetryOther
-	case s.Class == Write || a.Unready:
+	case s.Class == Write, a.Unready && !s.LostAgain:
 		return Hold
 	}
 	return Forward

@@ -30,7 +30,7 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 	streamed := func(s *Situation) { s.CanResend = false }
 	appRequest := func(s *Situation) { s.IsAppRequest = true }
 	unready := func(s *Situation) { s.Attempt.Unready = true }
-	waited := func(s *Situation) { s.HeldBefore = true }
+	lostAgain := func(s *Situation) { s.LostAgain = true }
 	withSequence := func(s *Situation) { s.HasSeq = true }
 	inDoubt := func(s *Situation) { s.HasSeq, s.InDoubtBefore = true, true }
 	decided := func(s *Situation) { s.Attempt.Decided = true }
@@ -78,7 +78,10 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 		"read, broke":                           {with(Read, Attempt{Kind: Broken, Sent: true}), RetryOther},
 		"read, broke everywhere":                {with(Read, broken, noOther), Hold},
 		"read, broke everywhere, late":          {with(Read, broken, noOther, late), Fail},
-		"read, broke everywhere, a second time": {with(Read, broken, noOther, waited), Fail},
+		"read, broke everywhere, a second time": {with(Read, broken, noOther, lostAgain), Fail},
+		"read, lost again, alternative":         {with(Read, broken, lostAgain), RetryOther},
+		"read, lost again, then unready":        {with(Read, responded(503, ""), noOther, unready, lostAgain), Forward},
+		"read, lost again, then refused":        {with(Read, Attempt{Kind: Unreachable}, noOther, lostAgain), Fail},
 		"read, slow":                            {with(Read, timedOut), Fail},
 		"read, headers too large":               {with(Read, Attempt{Kind: HeadersTooLarge, Sent: true, Reused: true}), Fail},
 		"read, failed over":                     {with(Read, failedOver), RetryOther},
@@ -179,7 +182,7 @@ func forEachSituation(visit func(Situation)) {
 					bits = i
 					a := Attempt{Kind: kind, Status: status, Outcome: outcome, Sent: flag(), Reused: flag()}
 					s := Situation{Class: Write, Attempt: a}
-					s.CanResend, s.HasAlternative, s.HasTime, s.HeldBefore = flag(), flag(), flag(), flag()
+					s.CanResend, s.HasAlternative, s.HasTime, s.LostAgain = flag(), flag(), flag(), flag()
 					s.HasSeq, s.InDoubtBefore = flag(), flag()
 					if kind == Responded { // the remaining fields apply only to responses
 						s.Attempt.Sent = true
