@@ -82,3 +82,22 @@ func TestLongPollIsHeldThroughSeveralOutages(t *testing.T) {
 	}
 	wantStatus(t, await(t, poll), 200)
 }
+
+func TestLongPollThatIsTooOldTriesEachNodeOnce(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t)
+	nodes[0].becomeLeader(1)
+	var attempts atomic.Int64
+	for _, n := range nodes {
+		n.setHandler(func(ctx *fasthttp.RequestCtx) {
+			attempts.Add(1)
+			<-time.After(150 * time.Millisecond) // long enough to pass for a poll that has waited
+			writeError(ctx, 410, "too_old", "")
+		})
+	}
+	bal := startBalancer(t, config(nodes...))
+	bal.waitForView(t, 3, "n1")
+
+	wantError(t, do(t, client(t), "GET", bal.url("/kv?since=x&wait=1s"), ""), 410, "too_old")
+	wantEqual(t, "attempts", attempts.Load(), 3)
+}

@@ -57,9 +57,11 @@ func (x *exchange) checkStopping(now time.Time) error {
 }
 
 // resetPollRetries makes a long poll's retries start over if the last attempt lasted a while. This
-// lets one poll survive many failovers.
+// lets one poll survive many failovers. A rejection that is unrelated to a failover resets nothing, or
+// the poll would circulate among nodes that are slow to reject it.
 func (x *exchange) resetPollRetries(result retry.Attempt) {
-	if x.pollWait == 0 || time.Since(x.attempt.start) < checkInterval {
+	interrupted := result.Kind != retry.Responded || result.Unready
+	if x.pollWait == 0 || !interrupted || time.Since(x.attempt.start) < checkInterval {
 		return
 	}
 

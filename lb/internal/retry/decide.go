@@ -175,7 +175,11 @@ func decideResponse(s Situation) Verdict {
 		return Forward // the outcome is reported as unknown
 	case s.InDoubt(): // don't forward a rejection, since an earlier attempt may have been executed
 		return s.replayOrFail()
-	case a.Status != fasthttp.StatusServiceUnavailable || !s.CanResend || !s.HasTime:
+	case !s.CanResend || !s.HasTime:
+		return Forward
+	case a.Status == fasthttp.StatusGone && !s.IsAppRequest && s.HasAlternative:
+		return RetryOther // a node that has just loaded a snapshot remembers fewer changes than the others
+	case a.Status != fasthttp.StatusServiceUnavailable:
 		return Forward
 	case s.Class == Write && !a.temporarilyRejected(), s.IsAppRequest && a.Outcome != protocol.NotApplied:
 		return Forward // a service may have its own reasons for a 503
