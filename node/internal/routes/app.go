@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"sync"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/http/httpserver"
@@ -34,16 +35,24 @@ func (a *app) Serve(r httpapi.AppRequest) {
 
 	route, isTx := handler.(*txRoute)
 	switch {
+	case !isTx && r.HasSequence():
+		refuse(r, r.API.Reject(errHasSequence))
+	case !a.table.running.enter():
+		refuse(r, r.API.Fail(errShuttingDown, true))
 	case isTx:
+		defer a.table.running.leave()
 		resp := a.serveTx(r, req, route)
 		resp.IsTransactional = true
 		r.Respond(resp)
-	case r.HasSequence():
-		_ = r.Exchange.BufferAll() // drain the body so that the balancer can reuse the connection
-		r.Respond(r.API.Reject(errHasSequence))
 	default:
-		a.servePlain(r, req)
+		a.servePlain(r, req, sync.OnceFunc(a.table.running.leave))
 	}
+}
+
+// refuse responds to a request without running its handler.
+func refuse(r httpapi.AppRequest, resp httpapi.Response) {
+	_ = r.Exchange.BufferAll() // drain the body so that the balancer can reuse the connection
+	r.Respond(resp)
 }
 
 // newRequest converts x to an http.Request. It does not set the body.

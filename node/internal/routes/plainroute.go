@@ -46,8 +46,9 @@ type responseStart struct {
 	failed        bool                   // the handler panicked or was abandoned
 }
 
-// servePlain handles a request for an ordinary route.
-func (a *app) servePlain(r httpapi.AppRequest, req *http.Request) {
+// servePlain handles a request for an ordinary route. It calls leave, possibly more than once, when a
+// shutdown no longer needs to wait for the request.
+func (a *app) servePlain(r httpapi.AppRequest, req *http.Request, leave func()) {
 	x := r.Exchange
 	ctx, cancel := x.Conn().CancelOnDisconnect(a.node.Context())
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
@@ -64,13 +65,17 @@ func (a *app) servePlain(r httpapi.AppRequest, req *http.Request) {
 		started:   make(chan responseStart),
 		abandoned: a.serveCtx.Done(),
 	}
-	go a.callHandler(&a.table.mux, w, req, w.finish)
+	go a.callHandler(&a.table.mux, w, req, func(returned bool) {
+		w.finish(returned)
+		context.AfterFunc(ctx, leave) // the end of a streamed body may still be on its way
+	})
 
 	start := w.awaitStart(x)
 	if start.rest == nil {
 		body.detach()
 	}
 	if start.hijack != nil {
+		leave()
 		x.Hijack(a.serveCtx, start.hijack, func() {
 			close(start.hijack)
 			cancel()

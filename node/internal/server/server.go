@@ -269,11 +269,12 @@ const (
 // in this order:
 //
 //  1. The application's tasks finish while the node is still available to them.
-//  2. The node is drained; see consensus.Group.Drain.
-//  3. The API and admin ports finish their in-flight requests and close.
-//  4. The node closes.
-//  5. Any remaining tasks finish, since requests can start new ones until the API port has closed.
-//  6. The health port closes. It goes last so that it can report the node's state throughout.
+//  2. So do its running requests; see drainRoutes.
+//  3. The node is drained; see consensus.Group.Drain.
+//  4. The API and admin ports finish their in-flight requests and close.
+//  5. The node closes.
+//  6. Any remaining tasks finish, since requests can start new ones until the API port has closed.
+//  7. The health port closes. It goes last so that it can report the node's state throughout.
 func (s *Server) Close() error { return s.closeOnce() }
 
 // Crash stops the node as if its process had died. In-flight requests go unanswered, tasks cannot
@@ -289,6 +290,7 @@ func (s *Server) Crash() error {
 func (s *Server) close() error {
 	defer s.flushLog()
 	s.Tasks.Stop()
+	waited := s.drainRoutes()
 	s.Node.Group.Drain()
 
 	timeout := closeTimeout
@@ -298,7 +300,7 @@ func (s *Server) close() error {
 	var errs []error
 	// await runs a shutdown step that waits for clients. Timeouts are not reported as errors, since
 	// slow clients are simply disconnected in a later step.
-	await := func(step func(context.Context) error) {
+	await := func(step func(context.Context) error, timeout time.Duration) {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
 		if err := step(ctx); ctx.Err() == nil {
@@ -307,10 +309,11 @@ func (s *Server) close() error {
 	}
 
 	if s.apiServer != nil {
-		await(s.apiServer.Shutdown)
+		// Don't wait for the same requests twice, but let cancelled handlers respond.
+		await(s.apiServer.Shutdown, max(timeout-waited, failedCloseTimeout))
 	}
 	if s.socket != nil {
-		await(s.socket.Shutdown)
+		await(s.socket.Shutdown, timeout)
 		// Remove the socket while the node still holds the directory lock. If this fails, it is
 		// removed at the next startup.
 		_ = os.Remove(filepath.Join(s.Node.Config().DataDir, admin.KVSocket))
@@ -323,7 +326,7 @@ func (s *Server) close() error {
 		errs = append(errs, s.socket.Close())
 	}
 	if s.apiServer != nil {
-		await(s.apiServer.WaitForTunnels)
+		await(s.apiServer.WaitForTunnels, timeout)
 		errs = append(errs, s.apiServer.Close())
 	}
 
@@ -331,9 +334,29 @@ func (s *Server) close() error {
 		s.Tasks.Finish()
 	}
 	if s.health != nil {
-		await(s.health.Shutdown)
+		await(s.health.Shutdown, timeout)
 		errs = append(errs, s.health.Close())
 	}
 	s.wg.Wait()
 	return errors.Join(errs...)
+}
+
+// drainRoutes gives the running requests to the application's routes up to closeTimeout to finish, and
+// returns how long it waited for them. They may need the node, and unlike /kv requests, they cannot
+// always be retried on another one.
+func (s *Server) drainRoutes() time.Duration {
+	if !s.Routes.HasRoutes() {
+		return 0
+	}
+
+	// Withdraw first. A balancer holds all writes while the leader is rejecting any of them.
+	s.Node.Group.Withdraw()
+
+	start := time.Now()
+	ctx, cancel := context.WithTimeout(s.Node.Context(), closeTimeout)
+	defer cancel()
+	if !s.Routes.Drain(ctx) && s.Node.Context().Err() == nil {
+		s.Node.Log().Warn("stopping while requests to the application's routes are still running", zap.Duration("waited", closeTimeout))
+	}
+	return time.Since(start)
 }

@@ -164,6 +164,8 @@ type Elections struct {
 	candidates      candidateTracker
 	requests        requestGroup
 
+	stopTransferFailed atomic.Bool // see TransferBeforeStop
+
 	mu            sync.Mutex    // guards the fields below
 	suspicion     *Suspicion    // may be out of date; use currentSuspicion
 	nextSuspicion chan struct{} // closed and replaced whenever a suspicion is raised

@@ -27,12 +27,13 @@ const (
 
 // TransferBeforeStop hands leadership to another voter before this node shuts down. It is a no-op
 // if this node is not the leader. Excluding drainWrites, it takes at most stopTimeout or five
-// election timeouts, whichever is longer.
+// election timeouts, whichever is longer. Once a call has tried the voters in vain, later calls only
+// drain the writes.
 //
-// drainWrites must reject new writes and block until raft has committed or rejected the pending
-// ones, since a transfer would leave their outcome unknown. Checking a target's connections takes
-// about ten round trips, so drainWrites is not called until that check is done or the search for a
-// target fails.
+// If the node will stop right afterwards, drainWrites must reject new writes and block until raft has
+// committed or rejected the pending ones, since it would never learn their outcome. Checking a target's
+// connections takes about ten round trips, so drainWrites is not called until that check is done or the
+// search for a target fails.
 func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) {
 	const failed = "failed to transfer leadership; the remaining voters must elect a leader"
 	if e.raft.State() != raft.Leader {
@@ -49,7 +50,7 @@ func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) 
 	commitTimeout := min(e.timeouts.Heartbeat, stopTimeout)
 	prepare := sync.OnceFunc(func() { drainWrites(commitTimeout) })
 	defer prepare()
-	if len(e.replica.Voters()) == 1 {
+	if len(e.replica.Voters()) == 1 || e.stopTransferFailed.Load() {
 		return
 	}
 
@@ -76,6 +77,7 @@ func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) 
 	case errors.Is(ctx.Err(), context.Canceled):
 		log.Info("skipping leadership transfer: the other voters have exited or are also stopping")
 	default:
+		e.stopTransferFailed.Store(errors.Is(err, ErrCannotLead))
 		log.Warn(failed, zap.Error(err))
 	}
 }

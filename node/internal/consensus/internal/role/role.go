@@ -50,7 +50,7 @@ type Config struct {
 
 	NeedsToken func() bool // see access.Tokens.Required
 	HasRoutes  func() bool // for healthcheck.Report.Routes; may be nil
-	ReadOnly   func() bool // reports whether the node is rejecting writes because it is stopping
+	Stopping   func() bool // reports whether the node is shutting down and should get no more requests
 	// Successor returns the id of the cluster that is proven to have superseded ours, or "" if
 	// there is none.
 	Successor  func() string
@@ -175,7 +175,7 @@ func (r *Reporter) buildReport(now time.Time) healthcheck.Report {
 
 	stopReason, _ := r.outOfServiceReason()
 	if c := r.Components(); c != nil {
-		if r.ReadOnly() {
+		if r.Stopping() {
 			stopReason = "it is shutting down"
 		}
 		r.describeRaft(c, &out, stopReason != "", now)

@@ -1,0 +1,147 @@
+package node_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// shutdownLimit is the documented time that a shutdown waits for running requests.
+const shutdownLimit = 5 * time.Second
+
+// Requests that are running on the leader when it starts to shut down can still read, write and send
+// large responses. In the meantime, another node takes over.
+func TestRunningRequestsFinishDuringRestart(t *testing.T) {
+	t.Parallel()
+	paths := []string{"/buffered", "/flushed"}
+	body := strings.Repeat("x", 1<<20)
+	entered, resume := make(chan *node.Node), make(chan struct{})
+	c := nodetest.Start(t, func(n *node.Node) {
+		n.HandleTx("/name", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, n.Name()) })
+		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/flushed" {
+				w.(http.Flusher).Flush()
+			}
+			entered <- n
+			<-resume
+
+			if err := n.Update(r.Context(), put(r.URL.Path, "written")); err != nil {
+				t.Errorf("%s: Update: %v", r.URL.Path, err)
+			}
+			if err := n.View(r.Context(), func(*node.Tx) error { return nil }); err != nil {
+				t.Errorf("%s: View: %v", r.URL.Path, err)
+			}
+			_, _ = io.WriteString(w, body)
+		}))
+	})
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer close(resume)
+	var leader *node.Node
+	for _, path := range paths {
+		wg.Go(func() {
+			if resp := send(t, "POST", c.URL+path); resp.Body != body {
+				t.Errorf("%s: got status %d and %d bytes, want %d bytes", path, resp.Status, len(resp.Body), len(body))
+			}
+		})
+		leader = <-entered
+	}
+
+	wg.Go(func() {
+		if err := leader.Close(); err != nil {
+			t.Errorf("Close: %v", err)
+		}
+	})
+	harness.Until(t, "another node to take over", func() bool {
+		resp := send(t, "POST", c.URL+"/name")
+		wantStatus(t, "write during the shutdown", resp, 200)
+		return resp.Body != leader.Name()
+	})
+
+	// Without the wait for requests, the node would stop within milliseconds of the transfer.
+	select {
+	case <-leader.Context().Done():
+		t.Error("the node stopped while requests were running")
+	case <-time.After(500 * time.Millisecond):
+	}
+}
+
+func TestStuckHandlerDelaysShutdownOnlyByTheLimit(t *testing.T) {
+	t.Parallel()
+	entered := make(chan struct{})
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.Handle("/quick", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		n.Handle("/stuck", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			close(entered)
+			<-t.Context().Done()
+		}))
+	})
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { wantHeader(t, "stuck request", send(t, "POST", url+"/stuck"), "Dengine-Outcome", "unknown") })
+	<-entered
+
+	wg.Go(func() {
+		start := time.Now()
+		_ = n.Close()
+		if took := time.Since(start); took < shutdownLimit || took >= 2*shutdownLimit {
+			t.Errorf("Close took %v, want a little over %v", took, shutdownLimit)
+		}
+	})
+
+	// New requests are rejected, or a busy node would never run out of them.
+	for _, method := range []string{"POST", "GET"} {
+		var resp harness.Response
+		harness.Until(t, "a request to be rejected", func() bool {
+			resp = send(t, method, url+"/quick")
+			return resp.Status != http.StatusOK
+		})
+		wantCode(t, method, resp, "shutting_down")
+		wantHeader(t, method, resp, "Dengine-Outcome", "not-applied")
+	}
+}
+
+// Neither finished requests nor hijacked connections delay a shutdown.
+func TestShutdownWaitsOnlyForRunningRequests(t *testing.T) {
+	t.Parallel()
+	var hijacked atomic.Bool
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/tx", func(*node.Tx, http.ResponseWriter, *http.Request) {})
+		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/panic":
+				panic(http.ErrAbortHandler)
+			case "/stream":
+				w.(http.Flusher).Flush()
+			case "/hijack":
+				conn, _, err := w.(http.Hijacker).Hijack()
+				hijacked.Store(err == nil)
+				_, _ = io.WriteString(conn, "HTTP/1.1 204 No Content\r\n\r\n")
+				<-t.Context().Done()
+			}
+		}))
+	})
+	for _, path := range []string{"/tx", "/plain", "/panic", "/stream", "/hijack"} {
+		send(t, "POST", url+path)
+	}
+	if !hijacked.Load() {
+		t.Fatal("the connection was not hijacked")
+	}
+
+	start := time.Now()
+	_ = n.Close()
+	if took := time.Since(start); took >= shutdownLimit {
+		t.Errorf("Close took %v, want less than %v", took, shutdownLimit)
+	}
+}
