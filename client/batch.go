@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"fmt"
 	"net/http/httptrace"
 	"runtime"
 	"slices"
@@ -15,21 +16,29 @@ const (
 	maxBatchDelay  = 10 * time.Millisecond // how long a batch waits for the previous one
 	maxCallBytes   = 2 << 10               // larger calls are sent alone
 
+	// minUrgentConcurrency replaces minConcurrency for calls that have little time to wait for others.
+	minUrgentConcurrency = 32
+
 	// These limits keep an encoded batch below 110 kB, the most that HAProxy can retry.
 	maxBatchCalls = 128
 	maxBatchBytes = 48 << 10
 )
 
-// batcher collects the first attempts of concurrent calls into batches. A client has one for reads
-// and one for writes. DESIGN.md describes the data flow and the failure modes.
+// batcher collects concurrent calls into batches. A client has one for reads and one for writes.
+// DESIGN.md describes the data flow and the failure modes.
 type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests
 	active atomic.Int32  // calls in flight, whether batched or not
+	probes *probeGate
 
 	mu       sync.Mutex
 	open     *batch          // nil if no calls are waiting
 	previous <-chan struct{} // closed once all callers have left the newest batch
+}
+
+func newBatcher(format batchFormat, servers int) *batcher {
+	return &batcher{format: format, delay: maxBatchDelay, probes: newProbeGate(servers)}
 }
 
 // batch is a set of calls that share a request.
@@ -46,78 +55,74 @@ type batch struct {
 }
 
 // batchedCall is a call's place in a batch. If the batch sets neither resp nor err, it did not
-// execute the call, which must start over alone.
+// execute the call, which must be sent alone from now on.
 type batchedCall struct {
 	request
-	resp response
-	err  error
+	batch *batch
+	resp  response
+	err   error
 }
 
-// send is like sendAlone, but the first attempt may share a request with concurrent calls.
-func (b *batcher) send(ctx context.Context, c *Client, r request) (response, error) {
-	active := b.active.Add(1)
-	defer b.active.Add(-1)
-	if active < minConcurrency || !canBatch(ctx, r) || c.rotation.failing() {
-		return c.sendAlone(ctx, r, nil)
-	}
+// canBatch reports whether a call is of a kind that can share a request: it has a batcher, is small
+// and is not being traced.
+func canBatch(ctx context.Context, r *request) bool {
+	return r.batcher != nil && r.size() <= maxCallBytes && httptrace.ContextClientTrace(ctx) == nil
+}
 
-	start := time.Now()
-	call := &batchedCall{request: r}
-	shared := b.join(c, call)
-	if r.series != nil {
-		r.series.batchDone = shared.done
+// isBusy reports whether enough calls are in flight for r to be worth batching.
+func (b *batcher) isBusy(r *request) bool {
+	if r.progressLimit < minWithdrawTime {
+		return b.active.Load() >= minUrgentConcurrency
 	}
-	first := firstAttempt{server: shared.server, start: start}
-	first.resp.waitingSince = start
+	return b.active.Load() >= minConcurrency
+}
+
+// attemptInBatch adds the call to a batch and waits for its result.
+func (rt *retrier) attemptInBatch(ctx context.Context) attemptResult {
+	r, b := &rt.req, rt.req.batcher
+	result := attemptResult{batched: true}
+	result.resp.waitingSince = time.Now()
+
+	call := &batchedCall{request: *r}
+	b.join(rt.client, rt.server, call)
+	if r.series != nil {
+		r.series.batchesDone = append(r.series.batchesDone, call.batch.done)
+	}
 
 	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
 	// one.
-	limit := r.deadline.Sub(start)
+	limit := r.deadline.Sub(result.resp.waitingSince)
 	if r.progressLimit < maxProgressLimit {
-		limit = r.progressLimit
+		limit = min(limit, r.progressLimit)
 	}
 	overdue := time.NewTimer(limit)
 	defer overdue.Stop()
 
 	select {
 	case <-overdue.C:
-		defer b.leave(shared, call)
-		first.err = errAttemptTimeout
-		return c.hedge(ctx, shared, call, &first)
+		result.err, result.overdue = errAttemptTimeout, call
 	case <-ctx.Done():
-		first.resp.unsent = b.leave(shared, call)
-		first.err = ctx.Err()
-		return c.sendAlone(ctx, r, &first)
-	case <-shared.done:
-		b.leave(shared, call)
+		result.resp.unsent = b.leave(call)
+		result.err = ctx.Err()
+	case <-call.batch.done:
+		b.leave(call)
+		result.resp, result.err = call.resp, call.err
 	}
-
-	switch {
-	case call.err != nil:
-		first.resp, first.err = call.resp, call.err
-		return c.sendAlone(ctx, r, &first)
-	case call.resp.status == 0:
-		return c.sendAlone(ctx, r, nil)
-	}
-	return call.resp, nil
+	return result
 }
 
-// canBatch reports whether a call is small, has time to wait for others and is not being traced.
-func canBatch(ctx context.Context, r request) bool {
-	return r.size() <= maxCallBytes && r.progressLimit >= minWithdrawTime &&
-		ctx.Err() == nil && httptrace.ContextClientTrace(ctx) == nil
-}
+// hedge continues the retry loop of a call whose batch is overdue. The server may only be slow, so
+// it still accepts a definitive result from the batch.
+func (rt *retrier) hedge(ctx context.Context, call *batchedCall) (response, error) {
+	defer call.batcher.leave(call)
 
-// hedge retries a call whose batch is overdue. The server may only be slow, so it still accepts a
-// definitive result from the batch.
-func (c *Client) hedge(ctx context.Context, shared *batch, call *batchedCall, first *firstAttempt) (response, error) {
 	retryCtx, cancel := context.WithCancel(ctx)
 	var settled bool
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		select {
 		case <-retryCtx.Done():
-		case <-shared.done:
+		case <-call.batch.done:
 			succeeded := call.err == nil && call.resp.status != 0
 			if succeeded || settlesWrite(call.resp) {
 				settled = true
@@ -126,26 +131,29 @@ func (c *Client) hedge(ctx context.Context, shared *batch, call *batchedCall, fi
 		}
 	})
 
-	resp, err := c.sendAlone(retryCtx, call.request, first)
+	resp, err := rt.run(retryCtx)
 	cancel()
 	wg.Wait()
 
-	if err == nil || !settled {
+	switch {
+	case err == nil || !settled:
 		return resp, err
+	case call.err != nil:
+		return call.resp, fmt.Errorf("%s: %w", rt.client.urls[call.batch.server], call.err)
 	}
-	first.resp, first.err = call.resp, call.err
-	return c.sendAlone(ctx, call.request, first)
+	return call.resp, nil
 }
 
-// join adds a call to the open batch, starting one if necessary. The caller must call leave.
-func (b *batcher) join(c *Client, call *batchedCall) *batch {
+// join adds a call to the open batch for a server, starting one if necessary. The caller must call
+// leave.
+func (b *batcher) join(c *Client, server int, call *batchedCall) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if b.open == nil {
+	if b.open == nil || b.open.server != server {
 		ctx, cancel := context.WithCancel(context.Background())
 		b.open = &batch{
-			server: c.rotation.first(),
+			server: server,
 			cancel: cancel,
 			full:   make(chan struct{}),
 			done:   make(chan struct{}),
@@ -155,6 +163,7 @@ func (b *batcher) join(c *Client, call *batchedCall) *batch {
 	}
 
 	shared := b.open
+	call.batch = shared
 	shared.calls = append(shared.calls, call)
 	shared.bytes += call.size()
 	shared.callers++
@@ -162,15 +171,15 @@ func (b *batcher) join(c *Client, call *batchedCall) *batch {
 		b.open = nil
 		close(shared.full)
 	}
-	return shared
 }
 
 // leave gives up a call's interest in a batch, and reports whether that was in time to keep the
 // call from being sent. The last caller to leave cancels the batch.
-func (b *batcher) leave(shared *batch, call *batchedCall) (removed bool) {
+func (b *batcher) leave(call *batchedCall) (removed bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	shared := call.batch
 	shared.callers--
 	if shared.callers == 0 {
 		shared.cancel()
@@ -220,6 +229,9 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	for _, call := range shared.calls {
 		if call.deadline.After(r.deadline) {
 			r.deadline = call.deadline
+		}
+		if call.transport == c.unpooled {
+			r.transport = c.unpooled
 		}
 	}
 

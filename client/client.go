@@ -30,7 +30,11 @@
 // When four or more goroutines call [Client.Get] or make small writes at the same time, the client
 // automatically batches their calls into shared requests, which multiplies its throughput. Each call
 // keeps its own result, error and deadline, but may wait up to 10 ms for the previous batch. Calls
-// with less than 450 ms left or with a net/http/httptrace trace in their context are sent alone.
+// with less than 450 ms left are batched only when 32 or more are in progress, and calls with a
+// net/http/httptrace trace in their context are always sent alone.
+//
+// During an outage, only a few of these calls are retried at a time. The rest wait in the client, and
+// are sent in batches as soon as the cluster responds again.
 //
 // # Known limits
 //
@@ -163,8 +167,6 @@ func New(cfg Config) (*Client, error) {
 		unpooled.DisableKeepAlives = true
 		c.transport = transport
 		c.unpooled = unpooled
-		c.reads = &batcher{format: readFormat{c.consistency}, delay: maxBatchDelay}
-		c.writes = &batcher{format: writeFormat{}, delay: maxBatchDelay}
 		runtime.AddCleanup(c, (*http.Transport).CloseIdleConnections, transport)
 	}
 
@@ -184,6 +186,10 @@ func New(cfg Config) (*Client, error) {
 	}
 
 	c.rotation.size = len(c.urls)
+	if cfg.Transport == nil {
+		c.reads = newBatcher(readFormat{c.consistency}, len(c.urls))
+		c.writes = newBatcher(writeFormat{}, len(c.urls))
+	}
 	return c, nil
 }
 

@@ -21,7 +21,7 @@ func (c *Client) HoldBatches() (waiting func() int, release func()) {
 	gate := make(chan struct{})
 	batchers := []*batcher{c.reads, c.writes}
 	for _, b := range batchers {
-		b.active.Store(minConcurrency)
+		b.active.Store(minUrgentConcurrency)
 		b.previous = gate
 		b.delay = time.Hour
 	}
@@ -47,4 +47,13 @@ func (c *Client) CountRequests() *atomic.Int32 {
 		return nil, nil
 	}
 	return &count
+}
+
+// EnableBatching makes a new client batch its calls although it has a custom transport.
+func (c *Client) EnableBatching() {
+	// Batches compare the transports, so they have to be pointers.
+	c.transport = &struct{ http.RoundTripper }{c.transport}
+	c.unpooled = c.transport
+	c.reads = newBatcher(readFormat{c.consistency}, len(c.urls))
+	c.writes = newBatcher(writeFormat{}, len(c.urls))
 }

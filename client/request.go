@@ -64,12 +64,12 @@ type request struct {
 // size returns roughly how many bytes the request adds to a batch, before encoding.
 func (r *request) size() int { return len(r.path) + len(r.body) }
 
-// firstAttempt is the result of an attempt that was made as part of a batch.
-type firstAttempt struct {
-	server int // index into Client.urls
-	start  time.Time
-	resp   response
-	err    error
+// attemptResult is the result of one attempt at a call, whether alone or in a batch.
+type attemptResult struct {
+	resp    response
+	err     error
+	batched bool
+	overdue *batchedCall // set if the call has stopped waiting for a batch that may still respond
 }
 
 // A response is the result of one attempt, whether or not the server responded.
@@ -125,29 +125,26 @@ func (c *Client) withTimeouts(ctx context.Context, r request) request {
 // send executes a request, trying each server in turn until one gives a definitive response. Any
 // status other than 200 or 304 is returned as an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
-	r = c.withTimeouts(ctx, r)
 	if r.batcher != nil {
-		return r.batcher.send(ctx, c, r)
+		r.batcher.active.Add(1)
+		defer r.batcher.active.Add(-1)
 	}
-	return c.sendAlone(ctx, r, nil)
+
+	rt := newRetrier(c, c.withTimeouts(ctx, r))
+	return rt.run(ctx)
 }
 
-// sendAlone runs the retry loop for a single request, whose timeouts must already be set. If the request
-// was first sent in a batch, first holds the result of that attempt and the loop continues from there.
-func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) (response, error) {
-	rt := newRetrier(c, r, first)
-
-	// Process the batch's result even if ctx is done, because it may reveal a write's outcome.
-	for batched := first != nil; batched || ctx.Err() == nil; batched = false {
-		var resp response
-		var err error
-		if batched {
-			resp, err = first.resp, first.err
-		} else {
-			resp, err = c.attempt(ctx, c.urls[rt.server], rt.req)
+// run is the retry loop. It makes attempts until one is definitive or the call runs out of time.
+func (rt *retrier) run(ctx context.Context) (response, error) {
+	for rt.waitForNextAttempt(ctx) {
+		result := rt.attempt(ctx)
+		resp := result.resp
+		if result.err == nil && resp.status == 0 { // the batch left the call out
+			rt.req.batcher = nil
+			continue
 		}
 
-		switch rt.evaluate(resp, err) {
+		switch rt.evaluate(resp, result.err) {
 		case verdictSuccess:
 			return resp, nil
 		case verdictFailure:
@@ -156,21 +153,39 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 			return response{}, rt.finalError(ctx)
 		}
 
-		delay := rt.nextBackoff()
-		batchRejected := batched && r.isWrite && resp.fromDengine() && !resp.withdrawn
+		rt.delay = rt.nextBackoff()
+		batchRejected := result.batched && rt.req.isWrite && resp.fromDengine() && !resp.withdrawn
 		if batchRejected {
 			// The server may just be waiting for an election, in which case it will hold an unbatched
 			// write. Retry there immediately, because the next address may be the leader that hung.
-			c.rotation.markFailing()
-			delay = 0
+			rt.client.rotation.markFailing()
+			rt.delay = 0
 		} else {
 			rt.failOver(ctx, resp)
 		}
 
-		if !rt.waitToRetry(ctx, delay) || rt.writeTooOld() {
-			break
+		if result.overdue != nil {
+			return rt.hedge(ctx, result.overdue)
 		}
 	}
 
 	return response{}, rt.finalError(ctx)
+}
+
+// attempt makes the next attempt, either alone or in a batch.
+func (rt *retrier) attempt(ctx context.Context) attemptResult {
+	switch r := &rt.req; {
+	case !canBatch(ctx, r):
+		return rt.attemptAlone(ctx)
+	case rt.lastErr != nil || rt.client.rotation.failing():
+		return rt.probeOrWait(ctx)
+	case r.batcher.isBusy(r):
+		return rt.attemptInBatch(ctx)
+	}
+	return rt.attemptAlone(ctx)
+}
+
+func (rt *retrier) attemptAlone(ctx context.Context) attemptResult {
+	resp, err := rt.client.attempt(ctx, rt.client.urls[rt.server], rt.req)
+	return attemptResult{resp: resp, err: err}
 }

@@ -11,15 +11,16 @@ import (
 	"time"
 )
 
-// A retrier holds the state of one request's retry loop; see Client.sendAlone.
+// A retrier holds the state of one request's retry loop; see run.
 type retrier struct {
 	client *Client
 	start  time.Time // when the first attempt started
 
 	// Settings for the next attempt.
 	req            request
-	server         int // index into Client.urls
-	backoff        time.Duration
+	server         int           // index into Client.urls
+	delay          time.Duration // before the attempt
+	backoff        time.Duration // the following delay
 	maxBackoff     time.Duration
 	minAttemptTime time.Duration // don't start an attempt with less time than this
 
@@ -31,20 +32,16 @@ type retrier struct {
 	lastWarning  time.Time
 }
 
-// newRetrier returns the initial state for r. first is nil unless r was already sent in a batch.
-func newRetrier(c *Client, r request, first *firstAttempt) retrier {
-	server, start := c.rotation.first(), time.Now()
-	if first != nil {
-		server, start = first.server, first.start
-	}
-
+// newRetrier returns the initial state for r, whose timeouts must already be set.
+func newRetrier(c *Client, r request) retrier {
+	start := time.Now()
 	r.transport = c.transport
 	maxBackoff := r.progressLimit / backoffDivisor
 	return retrier{
 		client:         c,
 		start:          start,
 		req:            r,
-		server:         server,
+		server:         c.rotation.first(),
 		backoff:        initialBackoff,
 		maxBackoff:     maxBackoff,
 		minAttemptTime: maxBackoff,
@@ -154,19 +151,24 @@ func (rt *retrier) nextBackoff() time.Duration {
 	return delay
 }
 
-// waitToRetry sleeps for delay and reports whether there is still time for another attempt. If there
-// isn't, it blocks until the deadline. We avoid starting an attempt just before the deadline, since
-// cutting it short would leave a rejected write in doubt.
-func (rt *retrier) waitToRetry(ctx context.Context, delay time.Duration) bool {
+// waitForNextAttempt sleeps for rt.delay and reports whether another attempt may start. If there is
+// too little time for one, it blocks until the deadline.
+func (rt *retrier) waitForNextAttempt(ctx context.Context) bool {
+	if rt.lastErr == nil {
+		return ctx.Err() == nil
+	}
 	if rt.req.retryForever {
-		return sleep(ctx, delay)
+		return sleep(ctx, rt.delay)
 	}
 
 	// Check the remaining time after sleeping, because a busy machine can oversleep.
 	deadline := rt.req.deadline
-	sleep(ctx, min(delay, time.Until(deadline)))
-	if time.Until(deadline) >= rt.minAttemptTime {
-		return ctx.Err() == nil
+	sleep(ctx, min(rt.delay, time.Until(deadline)))
+	if rt.canStartAttempt(ctx) {
+		return true
+	}
+	if rt.writeTooOld() {
+		return false
 	}
 
 	// If ctx expires by the deadline, wait for it so that the final error includes ctx.Err().
@@ -175,6 +177,12 @@ func (rt *retrier) waitToRetry(ctx context.Context, delay time.Duration) bool {
 	}
 	sleep(ctx, time.Until(deadline))
 	return false
+}
+
+// canStartAttempt reports whether a call that has been waiting may still be sent. We avoid starting
+// an attempt just before the deadline, since cutting it short would leave a rejected write in doubt.
+func (rt *retrier) canStartAttempt(ctx context.Context) bool {
+	return ctx.Err() == nil && time.Until(rt.req.deadline) >= rt.minAttemptTime && !rt.writeTooOld()
 }
 
 // writeTooOld reports whether the request is a write that is no longer safe to retry, because the

@@ -12,9 +12,9 @@ import (
 // series generates idempotency keys for consecutive writes. The cluster remembers only the last write
 // in a series, so a series must have at most one write in flight.
 type series struct {
-	id        string
-	number    uint64          // incremented for each write
-	batchDone <-chan struct{} // set by the batcher if the current write joins a batch
+	id          string
+	number      uint64            // incremented for each write
+	batchesDone []<-chan struct{} // one for each batch that the current write has joined
 }
 
 // nextKey returns the idempotency key for a new write. Its random suffix distinguishes the write from
@@ -32,12 +32,24 @@ type seriesPool struct {
 	reserved []reservation // oldest first
 }
 
-// reservation holds the series of an abandoned write whose batch is still in flight. It is kept for
+// reservation holds the series of an abandoned write that may still be in a batch. It is kept for
 // the next write to the same key, which then cannot be overwritten by the abandoned one.
 type reservation struct {
-	series    *series
-	ops       []Op
-	batchDone <-chan struct{}
+	series      *series
+	ops         []Op
+	batchesDone []<-chan struct{}
+}
+
+// expired reports whether all of the write's batches have finished.
+func (r reservation) expired() bool {
+	for _, done := range r.batchesDone {
+		select {
+		case <-done:
+		default:
+			return false
+		}
+	}
+	return true
 }
 
 // idleSeries is process-wide, so series are reused even if an application creates a Client for each
@@ -55,11 +67,9 @@ func (p *seriesPool) get(ops []Op) *series {
 			p.reserved = slices.Delete(p.reserved, i, i+1)
 			return r.series
 		}
-		select {
-		case <-r.batchDone:
+		if r.expired() {
 			p.reserved = slices.Delete(p.reserved, i, i+1)
 			p.idle = append(p.idle, r.series)
-		default:
 		}
 	}
 
@@ -78,13 +88,13 @@ func (p *seriesPool) put(s *series, ops []Op, err error) {
 	if rejection, ok := errors.AsType[*Error](err); ok && rejection.Code == "idempotency_key_reused" {
 		return // discard the series, since a clone of this process is also using it
 	}
-	batchDone := s.batchDone
-	s.batchDone = nil
+	batchesDone := s.batchesDone
+	s.batchesDone = nil
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if batchDone != nil && errors.Is(err, ErrOutcomeUnknown) {
-		p.reserved = append(p.reserved, reservation{s, slices.Clone(ops), batchDone})
+	if batchesDone != nil && errors.Is(err, ErrOutcomeUnknown) {
+		p.reserved = append(p.reserved, reservation{s, slices.Clone(ops), batchesDone})
 		return
 	}
 	p.idle = append(p.idle, s)
