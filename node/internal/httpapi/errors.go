@@ -92,8 +92,8 @@ var errorMappings = []errorMapping{
 		"the request was not executed in time and will not be executed later; try again"},
 }
 
-// errNoMemory is returned when the memory budget for large responses is exhausted.
-var errNoMemory = errors.New("not enough memory for a large response")
+// errNoMemory is returned when the memory budget for large requests and responses is exhausted.
+var errNoMemory = errors.New("not enough memory for a large request or response")
 
 // Reject returns the response for a client error. The request must not have changed anything.
 func (a *API) Reject(err error) Response {

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
@@ -32,11 +34,25 @@ const (
 	errorResultBytes = 256
 )
 
+// Limits on forwarding a batch, which takes a goroutine and a call to the leader for each write.
+const (
+	maxForwarders  = 128      // writes in flight; enough for any batch from the Go client
+	forwarderBytes = 16 << 10 // approximate memory for each, mostly stacks
+)
+
 // batchItem is one write of a POST /kv/batch request, together with its outcome.
 type batchItem struct {
 	write   engine.Write
 	invalid error // if set, the write is malformed or forbidden and must not be executed
 	engine.Outcome
+}
+
+// setOutcome records the outcome of an attempt. If an earlier attempt left the write in doubt, only
+// a result from the log can settle it.
+func (item *batchItem) setOutcome(result engine.Result, err error) {
+	if result.Index != 0 || !errors.Is(item.Err, consensus.ErrOutcomeUnknown) {
+		item.Result, item.Err = result, err
+	}
 }
 
 // serveWriteMany serves POST /kv/batch, which executes independent writes. Every write has its own
@@ -58,10 +74,13 @@ func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
 	}
 
 	// A sequence number means that the batch comes from a balancer, which finds the leader itself.
-	if id.Sequence != 0 || a.node.Group.Check(consensus.Leading) == nil {
+	fromBalancer := id.Sequence != 0
+	leading := a.node.Group.Check(consensus.Leading) == nil
+	if fromBalancer || leading {
 		a.commitItems(items)
-	} else {
-		a.forwardItems(batchContext(x, r), items)
+	}
+	if !fromBalancer && (!leading || a.lostLeadership(items)) {
+		a.forwardItems(batchContext(x, r), x, items)
 	}
 
 	resp := a.batchResponse(items, id.Sequence)
@@ -107,6 +126,19 @@ func (a *API) commitItems(items []*batchItem) {
 	_ = flush() // the error is recorded in the items
 }
 
+// lostLeadership reports whether commitItems failed because this node has lost its leadership or is
+// transferring it.
+func (a *API) lostLeadership(items []*batchItem) bool {
+	if batchError(items) == nil {
+		return false
+	}
+
+	rejected := slices.ContainsFunc(items, func(item *batchItem) bool {
+		return errors.Is(item.Err, consensus.ErrNotLeader) || errors.Is(item.Err, consensus.ErrNoLeader)
+	})
+	return rejected || a.node.Group.Check(consensus.Leading) != nil
+}
+
 // batchContext is like writeContext, but also applies the failfast parameter.
 func batchContext(x *httpserver.Exchange, r *request) context.Context {
 	if r.query.value(protocol.ArgFailFast) == nil {
@@ -122,13 +154,39 @@ func batchContext(x *httpserver.Exchange, r *request) context.Context {
 	})
 }
 
-// forwardItems sends the valid writes to the leader concurrently, as if each had arrived alone.
-func (a *API) forwardItems(ctx context.Context, items []*batchItem) {
-	var wg sync.WaitGroup
+// forwardItems sends the valid writes that have no result yet to the leader, as if each had arrived
+// alone. It stops early if the batch is bound to fail as a whole.
+func (a *API) forwardItems(ctx context.Context, x *httpserver.Exchange, items []*batchItem) {
+	queue := make(chan *batchItem, len(items))
 	for _, item := range items {
-		if item.invalid == nil {
-			wg.Go(func() { item.Result, item.Err = a.node.Do(ctx, item.write) })
+		if item.invalid == nil && item.Result.Index == 0 {
+			queue <- item
 		}
+	}
+	close(queue)
+
+	forwarders := min(len(queue), maxForwarders)
+	if size := forwarders * forwarderBytes; size > LargeBodyBytes && !x.Reserve(size) {
+		for item := range queue {
+			item.setOutcome(engine.Result{}, consensus.NotApplied(errNoMemory))
+		}
+		return
+	}
+
+	var failed atomic.Bool
+	var wg sync.WaitGroup
+	for range forwarders {
+		wg.Go(func() {
+			for item := range queue {
+				if failed.Load() {
+					return
+				}
+				item.setOutcome(a.node.Do(ctx, item.write))
+				if batchError([]*batchItem{item}) != nil {
+					failed.Store(true)
+				}
+			}
+		})
 	}
 	wg.Wait()
 }

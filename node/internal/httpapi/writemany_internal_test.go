@@ -42,6 +42,21 @@ func TestBatchErrorSaysWhetherWritesMayHaveBeenApplied(t *testing.T) {
 	}
 }
 
+func TestOnlyResultFromLogSettlesBatchedWriteInDoubt(t *testing.T) {
+	t.Parallel()
+	item := &batchItem{Outcome: engine.Outcome{Err: consensus.Unknown(consensus.ErrNoLeader)}}
+
+	item.setOutcome(engine.Result{}, consensus.NotApplied(consensus.ErrNoLeader))
+	if !errors.Is(item.Err, consensus.ErrOutcomeUnknown) {
+		t.Errorf("error after a rejected retry = %v, want ErrOutcomeUnknown", item.Err)
+	}
+
+	item.setOutcome(engine.Result{Index: 7}, nil)
+	if item.Err != nil {
+		t.Errorf("error after a successful retry = %v, want nil", item.Err)
+	}
+}
+
 // FuzzBatch checks that the parser splits a batch as encoding/json does, and that no write affects
 // how another is parsed.
 func FuzzBatch(f *testing.F) {
