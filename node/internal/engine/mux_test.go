@@ -234,6 +234,19 @@ func TestMultiplexedConnectionDeclinesLargeOrSlowReads(t *testing.T) {
 	c.Do("PUT", c.API(leader, "/kv/escaped"), strings.Repeat("\x01", 16_000))
 
 	conn, r := c.dialMux(c.Others(leader)[0])
+	for key, want := range map[string]int{
+		"short": 200, "none": 200, "": 400, "long": protocol.StatusDeclined, "escaped": protocol.StatusDeclined,
+	} {
+		body := `{"keys":["` + key + `"]}`
+		request := fmt.Sprintf("POST /kv/get HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
+		if _, err := conn.Write(frame(0, request)); err != nil {
+			t.Fatal(err)
+		}
+		if _, resp := c.readMuxResponse(r); resp.Status != want {
+			t.Errorf("POST /kv/get for key %q: status = %d, want %d", key, resp.Status, want)
+		}
+	}
+
 	for request, want := range map[string]int{
 		"GET /kv/short HTTP/1.1":                                     200,
 		"GET /kv/none HTTP/1.1":                                      404,

@@ -65,7 +65,7 @@ func TestLargeReadsAreAtomic(t *testing.T) {
 	var done atomic.Bool
 	readers.Go(func() {
 		for !done.Load() && !t.Failed() {
-			p, err := n.GetMany(t.Context(), keys, eventual)
+			p, err := getMany(t.Context(), n, keys, eventual)
 			if err != nil {
 				t.Error(err)
 				return
@@ -130,7 +130,7 @@ func BenchmarkScan(b *testing.B) {
 		}
 		b.ReportAllocs()
 		for b.Loop() {
-			if _, err := n.GetMany(b.Context(), keys, eventual); err != nil {
+			if _, err := getMany(b.Context(), n, keys, eventual); err != nil {
 				b.Fatal(err)
 			}
 		}
