@@ -35,13 +35,18 @@ type Sample struct {
 	Flushes float64 `json:"flushes_per_second,omitempty"`       // cache flushes across all disks
 
 	KeyBytes float64 `json:"bytes_per_key,omitempty"` // memory overhead per key, excluding the key and value
+
+	// Results for clients that compete for a lock.
+	Fairness    float64 `json:"fairness,omitempty"`                // Jain's index of their acquisitions; 1 if all are equal
+	LongestWait float64 `json:"longest_wait_hand_overs,omitempty"` // the most hand-overs that one call waited for
+	HandOver    float64 `json:"requests_per_hand_over,omitempty"`
 }
 
 // floats returns pointers to every field except Requests.
 func (s *Sample) floats() []*float64 {
 	return []*float64{
 		&s.PerSecond, &s.P50, &s.P99, &s.P999, &s.Max, &s.LoadCores, &s.ServerCores, &s.OtherCores, &s.Stolen,
-		&s.CPUMicros, &s.RSS, &s.KeyBytes, &s.Written, &s.Flushes,
+		&s.CPUMicros, &s.RSS, &s.KeyBytes, &s.Written, &s.Flushes, &s.Fairness, &s.LongestWait, &s.HandOver,
 	}
 }
 
@@ -76,6 +81,9 @@ func (s Sample) String() string {
 	if s.CPUMicros > 0 {
 		cores = fmt.Sprintf("%.1f µs of CPU a request, %.0f MiB, %s", s.CPUMicros, s.RSS, cores)
 	}
+	if s.Fairness > 0 {
+		cores = fmt.Sprintf("fairness %.2f, longest wait %.0f hand-overs, %s", s.Fairness, s.LongestWait, cores)
+	}
 	return fmt.Sprintf("%.0f/s, p50 %.2f ms, p99 %.2f ms, max %.2f ms, %s", s.PerSecond, s.P50, s.P99, s.Max, cores)
 }
 
@@ -101,6 +109,10 @@ const (
 	PerCPU    Metric = "requests/CPU s" // includes both load generator and server CPU time
 	CPUMicros Metric = "CPU µs/request"
 	RSS       Metric = "RSS MiB"
+
+	Fairness    Metric = "fairness"
+	LongestWait Metric = "wait hand-overs"
+	HandOver    Metric = "requests/hand-over"
 )
 
 // get returns the value of the given metric, or NaN if the metric is unknown.
@@ -120,6 +132,12 @@ func (s Sample) get(m Metric) float64 {
 		return s.CPUMicros
 	case RSS:
 		return s.RSS
+	case Fairness:
+		return s.Fairness
+	case LongestWait:
+		return s.LongestWait
+	case HandOver:
+		return s.HandOver
 	}
 	return math.NaN()
 }

@@ -99,7 +99,7 @@ func ClientsHeading(n int) string {
 // text formats the median and its target for a table cell.
 func (v Verdict) text() string {
 	text := FormatNumber(v.Median)
-	if v.Ratio {
+	if v.Ratio || v.Metric == Fairness {
 		text = fmt.Sprintf("%.2f", v.Median)
 	} else if _, unit, ok := strings.Cut(string(v.Metric), " "); ok {
 		text += " " + unit

@@ -26,18 +26,20 @@ type (
 
 // clientOp is an operation implemented with both Go clients.
 type clientOp struct {
-	name      string
-	dengine   dengineCaller
-	etcd      etcdCaller
-	hasTarget bool
-	invalid   func(context.Context, *client.Client) error // passes a bad argument; set if hasTarget
+	name    string
+	dengine dengineCaller
+	etcd    etcdCaller
+	invalid func(context.Context, *client.Client) error // passes a bad argument; nil to skip the variants with failing calls
+
+	// Targets for the ratios to etcd with concurrent callers. Zero means that there is none.
+	minShared, maxSharedP99, minSeparate float64
 }
 
 var clientOps = []clientOp{
-	{name: "get", dengine: dengineGet, etcd: etcdGet, hasTarget: true, invalid: invalidGet},
-	{name: "put", dengine: denginePut, etcd: etcdPut, hasTarget: true, invalid: invalidPut},
+	{name: "get", dengine: dengineGet, etcd: etcdGet, invalid: invalidGet, minShared: 3, maxSharedP99: 1, minSeparate: 1.3},
+	{name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut, minShared: 3, maxSharedP99: 1},
 	{name: "compare-and-swap", dengine: dengineSwap, etcd: etcdSwap},
-	{name: "lock", dengine: dengineLock, etcd: etcdLock},
+	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: 1},
 }
 
 // clientLoad returns a load of k.Connections goroutines spread over n clients of the balancer.
@@ -192,18 +194,25 @@ func etcdSwap(c *clientv3.Client, key string) call {
 	}
 }
 
-func dengineLock(db *client.Client, name string) call {
+func dengineLock(db *client.Client, name string) call { return dengineLocked(db, name, func() {}) }
+
+func etcdLock(c *clientv3.Client, name string) call { return etcdLocked(c, name, func() {}) }
+
+// dengineLocked returns a call that runs work while holding the named lock.
+func dengineLocked(db *client.Client, name string, work func()) call {
 	return func(ctx context.Context) error {
 		lock, err := db.Lock(ctx, name, time.Minute)
 		if err != nil {
 			return err
 		}
+		work()
 		return lock.Release()
 	}
 }
 
-// etcdLock creates its session on the first call and reuses it until the client is closed.
-func etcdLock(c *clientv3.Client, name string) call {
+// etcdLocked is like dengineLocked. It creates its session on the first call and reuses it until
+// the client is closed.
+func etcdLocked(c *clientv3.Client, name string, work func()) call {
 	var mutex *concurrency.Mutex
 	return func(ctx context.Context) error {
 		if mutex == nil {
@@ -217,6 +226,7 @@ func etcdLock(c *clientv3.Client, name string) call {
 		if err := mutex.Lock(ctx); err != nil {
 			return err
 		}
+		work()
 		return mutex.Unlock(ctx)
 	}
 }

@@ -36,6 +36,7 @@ func clientSuite() suite {
 	for _, op := range clientOps {
 		s.groups = append(s.groups, group{"client-" + op.name, op.measure})
 	}
+	s.groups = append(s.groups, group{"client-contended-lock", measureContendedLock})
 	return s
 }
 
@@ -45,7 +46,7 @@ func clientTargets() (targets []benchmark.Target) {
 			targets = append(targets, op.targets(n)...)
 		}
 	}
-	return targets
+	return append(targets, contendedLockTargets()...)
 }
 
 // targets returns the ratios to report for n goroutines. Those that weren't measured are ignored.
@@ -60,15 +61,15 @@ func (op clientOp) targets(n int) []benchmark.Target {
 	throughput := ratio("one shared client / etcd", ourShared, etcdFastest, 0)
 	latency := ratio("p99 of one shared client / etcd", ourShared, etcdFastest, 0)
 	latency.Metric = benchmark.P99
-	if op.hasTarget && n > 1 {
-		throughput.AtLeast = 3
-		latency.AtMost = 1
+	if n > 1 {
+		throughput.AtLeast = op.minShared
+		latency.AtMost = op.maxSharedP99
 	}
 
 	return []benchmark.Target{
 		throughput,
 		latency,
-		ratio("a client per goroutine / etcd", ourSeparate, etcdFastest, 0),
+		ratio("separate clients / etcd's", ourSeparate, etcdSeparate, op.minSeparate),
 		ratio("3% cancelled / none", ourCancelled, ourShared, 0.9),
 		ratio("0.1% invalid / none", ourInvalid, ourShared, 0.9),
 	}
@@ -94,7 +95,7 @@ func (op clientOp) measure(b *bench, t harness.T) {
 
 	for _, n := range goroutineCounts {
 		variants := []variant{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
-		if n > 1 && op.hasTarget {
+		if n > 1 && op.invalid != nil {
 			variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
 		}
 		if n > 1 {
@@ -105,7 +106,8 @@ func (op clientOp) measure(b *bench, t harness.T) {
 	}
 }
 
-// recordFastestEtcd records the current round's fastest etcd setup as the baseline for the ratios.
+// recordFastestEtcd records the current round's fastest etcd setup as the baseline for our
+// shared client.
 func (op clientOp) recordFastestEtcd(b *bench, goroutines int) {
 	var fastest benchmark.Sample
 	for _, setup := range []string{etcdShared, etcdPooled, etcdSeparate} {
