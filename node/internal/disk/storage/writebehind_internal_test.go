@@ -2,7 +2,10 @@ package storage
 
 import (
 	"errors"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -110,4 +113,24 @@ func TestAppendEntriesResponsesWaitForLocalDiskWrite(t *testing.T) {
 	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, nil); err != nil {
 		t.Errorf("AwaitDurable after the write finished = %v, want nil", err)
 	}
+}
+
+// A configuration change is written directly, but must not overtake entries that are still queued.
+func TestDirectAppendWaitsForQueuedEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := openTestStore(t, t.TempDir())
+		must(t, s.StoreLogs(entries(1, 1)))
+		var written atomic.Bool
+		must(t, s.queue.add(entries(2, 2), func(logs []*raft.Log) error {
+			time.Sleep(time.Millisecond)
+			defer written.Store(true)
+			return s.append(logs)
+		}))
+
+		must(t, s.StoreLogs(entries(3, 3)))
+
+		if !written.Load() {
+			t.Error("a direct append finished before the queued entry was written")
+		}
+	})
 }
