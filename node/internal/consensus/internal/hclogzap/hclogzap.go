@@ -4,7 +4,10 @@ package hclogzap
 import (
 	"fmt"
 	"io"
+	"net"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/dengine/dengine/internal/program/logs"
 	"github.com/hashicorp/go-hclog"
@@ -45,8 +48,8 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		if strings.Contains(fmt.Sprint(args...), raft.ErrLogNotFound.Error()) { // also routine during catch-up
 			zapLevel = zap.InfoLevel
 		}
-	case "failed to decode incoming command":
-		if strings.Contains(fmt.Sprint(args...), raft.ErrTransportShutdown.Error()) { // this node is stopping
+	case "failed to decode incoming command", "failed to flush response":
+		if isDisconnect(fmt.Sprint(args...)) {
 			zapLevel = zap.DebugLevel
 		}
 	case "failed to make requestVote RPC", "failed to appendEntries to",
@@ -56,6 +59,13 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 	}
 
 	s.log.Named(name).Log(zapLevel, msg, fields(args)...)
+}
+
+// isDisconnect reports whether a message's details say that a connection ended because the node at
+// either end stopped. It matches text because raft's decoder does not wrap errors.
+func isDisconnect(details string) bool {
+	causes := []error{raft.ErrTransportShutdown, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE, io.EOF}
+	return slices.ContainsFunc(causes, func(cause error) bool { return strings.Contains(details, cause.Error()) })
 }
 
 // fields converts hclog's alternating keys and values to zap fields.
