@@ -185,6 +185,7 @@ func TestFailedHandlerCommitsNothing(t *testing.T) {
 
 	resp := send(t, "GET", c.URL+"/count?write")
 	wantStatus(t, "GET whose handler tries to write", resp, 500)
+	wantCode(t, "GET whose handler tries to write", resp, "handler_failed")
 	wantBodyContains(t, "GET whose handler tries to write", resp, "cannot write")
 
 	wantBody(t, "first successful POST", send(t, "POST", c.URL+"/count"), "1")

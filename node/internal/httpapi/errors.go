@@ -12,6 +12,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
 )
 
 // An errorMapping describes how a node error is reported over HTTP.
@@ -41,6 +42,8 @@ var errorMappings = []errorMapping{
 			"read the key before writing again"},
 	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
 		"nothing was written"},
+	{txn.ErrReadOnly, http.StatusInternalServerError, "handler_failed",
+		"this route's handler tried to write during a read; use a method such as POST for requests that write"},
 	{engine.ErrContended, unavailable, "contended",
 		"other writes keep changing the keys that this route reads; try again, " +
 			"or search the node's log for 'slow transaction' to see which keys"},
