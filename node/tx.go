@@ -38,6 +38,9 @@ var (
 	ErrQuotaExceeded = engine.ErrQuotaExceeded
 )
 
+var errUpdateInHandler = fmt.Errorf("%w: %w: Update was called inside a HandleTx handler; "+
+	"write to the handler's transaction, which RequestTx returns", ErrNotApplied, ErrInvalid)
+
 // NotBefore returns an error that acts like [ErrNotYet] but also reruns the function at time t,
 // according to this node's clock.
 func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
@@ -49,7 +52,14 @@ func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
 //
 // Update first waits for the node to connect to its cluster. From then on, it gives up after 10 s
 // without a leader or 10 s of conflicts.
+//
+// Update fails with [ErrInvalid] if ctx belongs to a [Node.HandleTx] handler that is still running,
+// because its writes would be repeated each time the handler is rerun.
 func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
+	if ctx != nil && runningTx(ctx) != nil { // AwaitStart rejects a nil context
+		return errUpdateInHandler
+	}
+
 	ctx = withoutCause(ctx)
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)

@@ -365,7 +365,7 @@ func TestRepeatedTransactionConflictsAreLoggedAndCounted(t *testing.T) {
 			tx.Put("a", "")
 			// Slow each run down so that 10 s of conflicts do not burn much CPU.
 			until := time.Now().Add(200 * time.Millisecond)
-			err := n.Update(r.Context(), func(tx *node.Tx) error {
+			err := n.Update(n.Context(), func(tx *node.Tx) error {
 				if time.Now().Before(until) {
 					return node.NotBefore(until)
 				}
