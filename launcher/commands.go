@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )
@@ -36,8 +37,7 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	message, err := cfg.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {
-		// Another user's cluster is invisible to us, so don't claim that it has stopped.
-		if _, err := os.ReadDir(cfg.DataDir); errors.Is(err, os.ErrPermission) {
+		if err := checkStopped(cfg.DataDir); err != nil {
 			return err
 		}
 		return cfg.writeMessage(out, fmt.Sprintf("nothing to stop: %v with %s%s", err, cfg.selection(), describeRunning(ctx)))
@@ -47,6 +47,23 @@ func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string,
 	}
 
 	return cfg.writeMessage(out, message)
+}
+
+// checkStopped returns an error if a cluster whose control socket was not found may nevertheless be
+// running in dir.
+func checkStopped(dir string) error {
+	if dir == "" {
+		return nil
+	}
+	if _, err := os.ReadDir(dir); errors.Is(err, os.ErrPermission) {
+		return err // another user's cluster is invisible to us
+	}
+
+	if pid, locked := clusterdir.Holder(dir); locked {
+		return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
+			"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
+	}
+	return nil
 }
 
 func (c Config) send(ctx context.Context, command string, names []string, delay time.Duration) (string, error) {

@@ -35,7 +35,7 @@ func (c Config) client(ctx context.Context) (*control.Client, error) {
 	var found []string
 	switch {
 	case c.Socket != "":
-		found = []string{c.Socket}
+		found = findByLink(ctx, c.Socket)
 	case c.DataDir != "":
 		found = findByDir(ctx, c.DataDir)
 	case c.PortOffset != nil:
@@ -53,7 +53,14 @@ func (c Config) client(ctx context.Context) (*control.Client, error) {
 	client := control.NewClient(found[0])
 	socket := client.Socket()
 	wrongOffset := c.PortOffset != nil && !control.HasOffset(socket, *c.PortOffset)
-	wrongDir := c.Socket != "" && c.DataDir != "" && !slices.Contains(findByDir(ctx, c.DataDir), socket)
+	wrongDir := false
+	if c.Socket != "" && c.DataDir != "" {
+		inDir := findByDir(ctx, c.DataDir)
+		wrongDir = !slices.Contains(inDir, socket)
+		if wrongDir && len(inDir) > 0 {
+			return nil, errMismatch
+		}
+	}
 	if !wrongOffset && !wrongDir {
 		return client, nil
 	}
@@ -69,9 +76,26 @@ func findByDir(ctx context.Context, dir string) []string {
 		return found
 	}
 
+	return findByStatus(ctx, func(s report.Status) bool { return sockdir.Canonical(s.Dir) == sockdir.Canonical(dir) })
+}
+
+// findByLink returns link, which may also be the path of a socket. If the symlink has been deleted,
+// it returns the socket of the cluster that created it.
+func findByLink(ctx context.Context, link string) []string {
+	if control.NewClient(link).IsRunning() {
+		return []string{link}
+	}
+	if found := findByStatus(ctx, func(s report.Status) bool { return s.Socket == control.LinkPath(link) }); len(found) > 0 {
+		return found
+	}
+	return []string{link} // connecting to it will show what is wrong
+}
+
+// findByStatus returns the sockets of the user's clusters whose status matches.
+func findByStatus(ctx context.Context, matches func(report.Status) bool) []string {
 	var found []string
 	for _, r := range listRunning(ctx) {
-		if r.err == nil && sockdir.Canonical(r.status.Dir) == sockdir.Canonical(dir) {
+		if r.err == nil && matches(r.status) {
 			found = append(found, r.socket)
 		}
 	}

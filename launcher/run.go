@@ -66,7 +66,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	}()
 
 	options.Dir = dir.Path
-	options.ControlSocket = socket.Path
+	options.ControlSocket = socket.Address()
 	p, added, err := prepare(ctx, cfg, options, dir, log)
 	if err != nil {
 		return err

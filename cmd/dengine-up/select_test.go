@@ -245,23 +245,3 @@ func TestOnlyOneClusterStartsWhenSeveralRaceForSamePorts(t *testing.T) {
 	}
 	u.wantSuccess("down")
 }
-
-// dengine-up must not trust a socket directory that was planted by another user.
-func TestSocketDirectoryOfAnotherUserIsRejected(t *testing.T) {
-	t.Parallel()
-	u, other := newUser(t), newUser(t)
-	dir := u.socketDir()
-	other.up()
-	if err := os.Rename(other.socketDir(), dir); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = os.Rename(dir, other.socketDir()) })
-	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
-		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
-	}
-
-	for _, command := range []string{"logs", "status"} {
-		u.wantFailure("no dengine-up is running with user id", command)
-	}
-	u.wantFailure("socket directory "+dir+": must be owned by you", "--data-dir", "data")
-}

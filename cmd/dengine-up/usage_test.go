@@ -92,6 +92,7 @@ func TestMismatchedFlagsSelectNoCluster(t *testing.T) {
 	s.expect(1, "dengine-up --data-dir data --port-offset 0 down", "do not select the same cluster")
 	s.expect(1, "dengine-up --socket link --port-offset 0 down", "do not select the same cluster")
 	s.expect(1, "dengine-up --socket link --data-dir other down", "do not select the same cluster")
+	s.expect(1, "dengine-up --socket other --data-dir data down", "do not select the same cluster")
 
 	down := fmt.Sprint("dengine-up down --socket link --data-dir data --port-offset ", offset)
 	s.expect(0, down, "cluster stopped")

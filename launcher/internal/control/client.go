@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/process"
@@ -33,7 +32,7 @@ func NewClient(socket string) *Client {
 	transport := &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", socket)
+			return dial(ctx, socket)
 		},
 	}
 	return &Client{socket: socket, http: http.Client{Transport: transport}}
@@ -82,7 +81,7 @@ func (c *Client) call(ctx context.Context, method, path string, result any) erro
 		return err
 	}
 	resp, err := c.http.Do(req)
-	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
+	if errors.Is(err, ErrNotRunning) {
 		return ErrNotRunning
 	}
 	if err != nil {

@@ -56,17 +56,21 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
-		s.respond(w, http.StatusOK, c.Status())
+		status := c.Status()
+		status.Socket = socket.link
+		s.respond(w, http.StatusOK, status)
 	})
 	mux.HandleFunc("POST /processes/{name}/{action}", s.serveAction)
 
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, ErrorLog: zap.NewStdLog(s.log)}
-	s.wg.Go(func() {
-		err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log))
-		if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			s.log.Error("control socket failed", zap.Error(err))
-		}
-	})
+	for _, ln := range socket.listeners {
+		s.wg.Go(func() {
+			err := s.http.Serve(connlimit.New(ln, connlimit.Unbounded, s.log))
+			if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+				s.log.Error("control socket failed", zap.Error(err))
+			}
+		})
+	}
 	return s
 }
 

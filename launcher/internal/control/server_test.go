@@ -33,7 +33,7 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := Serve(&Socket{Listener: &flakyListener{Listener: ln}}, nil, zap.NewNop())
+	s := Serve(&Socket{listeners: []net.Listener{&flakyListener{Listener: ln}}}, nil, zap.NewNop())
 	defer s.Close()
 
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

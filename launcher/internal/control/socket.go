@@ -6,16 +6,21 @@
 //
 // Errors have the form {"error":"<code>","message":"<explanation for the user>"}.
 //
-// The socket always lives in /tmp/dengine-UID. The environment is ignored because commands may come
-// from a different session, such as ssh, cron or sudo. The socket is named
-// DEVICE-INODE.OFFSET-NETWORK.PID, after the data directory's device and inode, the port offset,
-// the network namespace and dengine-up's PID. It can therefore be found from any path to the data
-// directory, even after a move, but not from a copy.
+// The socket's path is always in /tmp/dengine-UID. The environment is ignored because commands may
+// come from a different session, such as ssh, cron or sudo. The socket is named
+// DEVICE-INODE.OFFSET-NETWORK.RANDOM.PID, after the data directory's device and inode, the port
+// offset, the network namespace and dengine-up's PID. It can therefore be found from any path to
+// the data directory, even after a move, but not from a copy.
+//
+// On Linux, the socket also has an abstract address with the same name, which works even if the
+// directory has been deleted or cannot be used. Either address is enough.
 package control
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
@@ -23,10 +28,15 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/dengine/dengine/internal/files/filelock"
 	"github.com/dengine/dengine/internal/files/sockdir"
 )
+
+// maxClaimBackoff is the longest that a cluster waits after colliding with another that is starting
+// on the same ports.
+const maxClaimBackoff = 50 * time.Millisecond
 
 // portsKey returns the OFFSET-NETWORK part of a socket's name.
 func portsKey(offset int) string {
@@ -74,16 +84,21 @@ func HasOffset(socket string, offset int) bool {
 // liveSockets returns the user's sockets that match pattern and are accepting connections. It also
 // deletes stale sockets left by killed processes.
 func liveSockets(uid int, pattern string) []string {
-	if sockdir.CheckPrivate(sockdir.Path(uid), uid) != nil {
-		return nil // another user could have planted sockets there
-	}
+	dir := sockdir.Path(uid)
+	pattern = filepath.Join(dir, pattern)
 
-	paths, _ := filepath.Glob(filepath.Join(sockdir.Path(uid), pattern)) // fails only for a malformed pattern
-	return slices.DeleteFunc(paths, func(path string) bool {
+	var files []string
+	if sockdir.CheckPrivate(dir, uid) == nil { // otherwise, another user could have planted sockets there
+		files, _ = filepath.Glob(pattern) // fails only for a malformed pattern
+	}
+	paths := slices.Concat(files, globAbstract(pattern))
+	slices.Sort(paths)
+
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool {
 		if isListening(path) {
 			return false
 		}
-		if errors.Is(syscall.Kill(parsePID(path), 0), syscall.ESRCH) {
+		if slices.Contains(files, path) && errors.Is(syscall.Kill(parsePID(path), 0), syscall.ESRCH) {
 			_ = os.Remove(path)
 		}
 		return true
@@ -91,7 +106,7 @@ func liveSockets(uid int, pattern string) []string {
 }
 
 func isListening(socket string) bool {
-	c, err := net.Dial("unix", socket)
+	c, err := dial(context.Background(), socket)
 	if err != nil {
 		return false
 	}
@@ -99,11 +114,34 @@ func isListening(socket string) bool {
 	return true
 }
 
+// dial connects to a socket at any of its addresses. It returns ErrNotRunning if nothing is
+// listening on them.
+func dial(ctx context.Context, socket string) (net.Conn, error) {
+	failure := ErrNotRunning
+	for _, address := range addresses(socket) {
+		conn, err := new(net.Dialer).DialContext(ctx, "unix", address)
+		if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
+			continue
+		}
+		if err != nil {
+			failure = err
+			continue
+		}
+
+		if isTrustedServer(conn, socket) {
+			return conn, nil
+		}
+		conn.Close()
+		failure = fmt.Errorf("the socket belongs to another user: %w", os.ErrPermission)
+	}
+	return nil, failure
+}
+
 // A Socket is a cluster's control socket.
 type Socket struct {
-	Listener net.Listener
-	Path     string
-	link     string // optional symlink to the socket
+	path      string
+	link      string         // absolute path of an optional symlink to the socket
+	listeners []net.Listener // one for each usable address, the most dependable first
 }
 
 // Listen creates the control socket for the given data directory and port offset. If link is not
@@ -114,70 +152,88 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	uid := os.Getuid()
-	ports := portsKey(portOffset)
 
-	// Hold the lock until we are listening, so that two clusters cannot claim the same ports.
-	unlock, err := lockDir(sockdir.Path(uid))
+	s, err := claimPorts(sockdir.Key(info), portOffset)
 	if err != nil {
 		return nil, err
 	}
-	defer unlock()
-	if len(FindByOffset(portOffset)) > 0 {
-		return nil, fmt.Errorf("the ports are %w", filelock.ErrLocked)
+	if link == "" {
+		return s, nil
 	}
 
-	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", sockdir.Path(uid), sockdir.Key(info), ports, os.Getpid()), link: link}
-	_ = os.Remove(s.Path) // in a container, a killed process may have had the same PID
-	l, err := net.Listen("unix", s.Path)
-	if err != nil {
-		return nil, fmt.Errorf("open the control socket: %w", err)
-	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // unlinked by Remove instead
-	s.Listener = l
-
-	if err := errors.Join(os.Chmod(s.Path, 0o600), s.createLink()); err != nil {
+	if err := s.createLink(link); err != nil {
 		s.Remove()
 		return nil, err
 	}
 	return s, nil
 }
 
-// lockDir locks a private directory, creating it if necessary. It blocks until the lock is
-// available.
-func lockDir(path string) (unlock func() error, err error) {
-	if err := sockdir.Make(path); err != nil {
-		return nil, err
+// claimPorts opens the only socket for a port offset. It listens before it looks for rivals, so two
+// clusters that start at the same time cannot both miss the other.
+func claimPorts(dirKey string, offset int) (*Socket, error) {
+	for len(FindByOffset(offset)) == 0 {
+		name := fmt.Sprintf("%s.%s.%08x.%d", dirKey, portsKey(offset), rand.Uint32(), os.Getpid())
+		s := &Socket{path: filepath.Join(sockdir.Path(os.Getuid()), name)}
+		if err := errors.Join(s.listenAbstract(), s.listenFile()); len(s.listeners) == 0 {
+			return nil, fmt.Errorf("open the control socket: %w", err)
+		}
+
+		isRival := func(path string) bool { return path != s.path }
+		if !slices.ContainsFunc(FindByOffset(offset), isRival) {
+			return s, nil
+		}
+
+		// The rival may have seen us and withdrawn too.
+		s.Remove()
+		time.Sleep(rand.N(maxClaimBackoff))
 	}
-	dir, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	err = filelock.Wait(dir)
-	return func() error { return filelock.Close(dir) }, err
+	return nil, fmt.Errorf("the ports are %w", filelock.ErrLocked)
 }
+
+// listenFile adds a listener in the user's socket directory.
+func (s *Socket) listenFile() error {
+	if err := sockdir.Make(filepath.Dir(s.path)); err != nil {
+		return err
+	}
+	ln, err := net.Listen("unix", s.path)
+	if err != nil {
+		return err
+	}
+	if err := os.Chmod(s.path, 0o600); err != nil {
+		return errors.Join(err, ln.Close())
+	}
+
+	s.listeners = append(s.listeners, ln)
+	return nil
+}
+
+// Address returns the address at which dengine-up's child processes can reach the socket.
+func (s *Socket) Address() string { return s.listeners[0].Addr().String() }
 
 // createLink creates the symlink. It replaces a stale link or socket, but never any other kind of
 // file.
-func (s *Socket) createLink() error {
-	if s.link == "" {
-		return nil
-	}
-	if isListening(resolve(s.link)) {
-		return fmt.Errorf("--socket %s is %w", s.link, filelock.ErrLocked)
+func (s *Socket) createLink(link string) error {
+	if isListening(resolve(link)) {
+		return fmt.Errorf("--socket %s is %w", link, filelock.ErrLocked)
 	}
 
-	dir := filepath.Dir(s.link)
-	if err := sockdir.Make(dir); err != nil {
-		return fmt.Errorf("--socket %s: %w", s.link, err)
+	if err := sockdir.Make(filepath.Dir(link)); err != nil {
+		return fmt.Errorf("--socket %s: %w", link, err)
 	}
-	if info, err := os.Lstat(s.link); err == nil && info.Mode()&(os.ModeSymlink|os.ModeSocket) != 0 {
-		_ = os.Remove(s.link)
+	if info, err := os.Lstat(link); err == nil && info.Mode()&(os.ModeSymlink|os.ModeSocket) != 0 {
+		_ = os.Remove(link)
 	}
-	if err := os.Symlink(s.Path, s.link); err != nil {
-		return fmt.Errorf("--socket %s: %w", s.link, errors.Unwrap(err))
+	if err := os.Symlink(s.path, link); err != nil {
+		return fmt.Errorf("--socket %s: %w", link, errors.Unwrap(err))
 	}
+
+	s.link = LinkPath(link)
 	return nil
+}
+
+// LinkPath returns the canonical path of a symlink, without following the symlink itself.
+func LinkPath(link string) string {
+	return filepath.Join(sockdir.Canonical(filepath.Dir(link)), filepath.Base(link))
 }
 
 // resolve returns the target of a symlink. Any other path is returned unchanged.
@@ -190,9 +246,10 @@ func resolve(link string) string {
 
 // Remove closes the socket and deletes it, along with its symlink.
 func (s *Socket) Remove() {
-	_ = s.Listener.Close()
-	if resolve(s.link) == s.Path {
+	for _, ln := range s.listeners {
+		_ = ln.Close()
+	}
+	if resolve(s.link) == s.path {
 		_ = os.Remove(s.link)
 	}
-	_ = os.Remove(s.Path)
 }

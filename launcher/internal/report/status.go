@@ -71,6 +71,7 @@ type Status struct {
 	// disabled.
 	Certs   string `json:"certs,omitempty"`
 	Command string `json:"command,omitempty"` // value of --node-cmd, if any
+	Socket  string `json:"socket,omitempty"`  // absolute path of the symlink created by --socket, if any
 	Faults  bool   `json:"faults,omitempty"`  // the cluster was started with --faults
 
 	Leader string `json:"leader"` // the node that is accepting writes, if any
