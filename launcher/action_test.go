@@ -49,6 +49,55 @@ func TestKilledProcessCanBeStarted(t *testing.T) {
 	}
 }
 
+func TestRestartAllRestartsNodesOneAtATime(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, nil)
+	stopped := "n3"
+	if c.leader() == stopped {
+		stopped = "n2"
+	}
+	c.do("kill", stopped)
+	before := c.waitForLeader()
+
+	lines := strings.Split(c.do("restart", "all"), "\n")
+
+	if len(lines) != 5 {
+		t.Fatalf("output = %q, want one node to be started and two to be stopped and started", lines)
+	}
+	wantContains(t, "first line", lines[0], stopped+" was started")
+	wantContains(t, "last line", lines[4], before.Leader+" was started")
+	for _, n := range before.Nodes {
+		wantNewProcess(t, n.Status, c.process(n.Name))
+	}
+	if got, want := c.process("lb").PID, before.Balancer.PID; got != want {
+		t.Errorf("balancer's PID = %d, want it to remain %d", got, want)
+	}
+}
+
+func TestRestartAllStopsAtFirstFailure(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, nil)
+	c.do("kill", "n2")
+	before := c.status()
+	ln, err := net.Listen("tcp", before.Nodes[1].HTTP)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	harness.Until(t, "the other nodes to be ready", func() bool {
+		s := c.status()
+		return s.Leader != "" && s.Nodes[0].Ready && s.Nodes[2].Ready
+	})
+
+	c.wantRejected("restart", "all", "stopped at n2")
+
+	for _, n := range before.Nodes {
+		if got := c.process(n.Name).PID; got != n.PID {
+			t.Errorf("PID of %s = %d, want it to remain %d", n.Name, got, n.PID)
+		}
+	}
+}
+
 func TestStopAndRestartAreGraceful(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, nil)

@@ -33,7 +33,7 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 // require a cluster started with Config.Faults. If no name is given, add uses the lowest free name
 // and heal applies to every node. delay is the time that slow adds to each round trip. The down
 // action stops the whole cluster, and succeeds if it is not running. The start action also accepts
-// several names, or "all".
+// several names, or "all". Given "all", restart restarts the nodes one at a time.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	message, err := cfg.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {

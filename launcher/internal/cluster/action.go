@@ -36,8 +36,8 @@ var (
 // user.
 //
 // The target is a process name, "leader" or "follower". The start action and the network actions
-// also accept a comma-separated list. Any resulting events are attributed to cause. delay is the
-// latency that the slow action adds to each round trip.
+// also accept a comma-separated list, and start and restart accept "all". Any resulting events are
+// attributed to cause. delay is the latency that the slow action adds to each round trip.
 func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
@@ -51,6 +51,9 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 	if action == "start" && (target == "all" || strings.Contains(target, ",")) {
 		return c.startSeveral(ctx, cause, target)
+	}
+	if action == "restart" && target == "all" {
+		return c.restartNodes(ctx, cause)
 	}
 
 	changesMembers := slices.Contains(memberActions, action)
@@ -162,6 +165,35 @@ func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (strin
 		errs = append(errs, err)
 	}
 	return strings.Join(messages, "\n"), errors.Join(errs...)
+}
+
+// restartNodes restarts the nodes one at a time, and stops at the first failure. The balancer keeps
+// running, so that clients see no errors.
+func (c *Cluster) restartNodes(ctx context.Context, cause string) (string, error) {
+	// Start with nodes that are down, to preserve the majority. End with the leader, so that
+	// leadership only moves once.
+	p, _ := c.snapshot()
+	var unready, followers, leader []string
+	for _, name := range p.Names() {
+		switch {
+		case !c.monitor.Node(name).IsReady():
+			unready = append(unready, name)
+		case name != c.monitor.Leader():
+			followers = append(followers, name)
+		default:
+			leader = append(leader, name)
+		}
+	}
+
+	var messages []string
+	for _, name := range slices.Concat(unready, followers, leader) {
+		message, err := c.RunAction(ctx, cause, "restart", name, 0)
+		if err != nil {
+			return "", fmt.Errorf("the rolling restart stopped at %s: %w", name, err)
+		}
+		messages = append(messages, message)
+	}
+	return strings.Join(messages, "\n"), nil
 }
 
 // checkNotCanceled returns an error if the cluster began shutting down, or the client disconnected,
