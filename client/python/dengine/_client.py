@@ -82,8 +82,8 @@ class Client:
         """Stores a value and returns its ETag.
 
         The key expires after ttl, which must be at least a second, or never if ttl is None or 0. If etag is
-        given, the key must have that ETag. If if_absent is true, the key must not exist. See txn() for
-        possible errors.
+        given, the key must have that ETag. If etag is 0 or if_absent is true, the key must not exist. An
+        etag of None means no condition at all. See txn() for possible errors.
         """
         checks: builtins.list[dict[str, Any]] = [] if etag is None else [{"key": key, "etag": etag}]
         if if_absent:
@@ -141,14 +141,17 @@ class Client:
         Keys are fetched in pages of up to 1,000. Each page is a consistent snapshot, and the timeout
         applies to each page separately.
         """
-        query: dict[str, Any] = {"prefix": to_bytes(prefix, "prefix")}
-        while True:
-            path = f"/kv?limit=1000&consistency={self._consistency}&{urlencode(query)}"
-            page = self._cluster.send_json(path, "items", Limits())
-            yield from map(to_item, page["items"])
-            if "cursor" not in page:
-                return
-            query = {"cursor": page["cursor"]}
+        query: dict[str, Data] = {"prefix": to_bytes(prefix, "prefix")}
+        while query:
+            items, query = self._read_page(query)
+            yield from items
+
+    def _read_page(self, query: dict[str, Data]) -> tuple[builtins.list[Item], dict[str, Data]]:
+        """Returns a page of keys and the query for the next page, which is empty after the last one."""
+        path = f"/kv?limit=1000&consistency={self._consistency}&{urlencode(query)}"
+        page = self._cluster.send_json(path, "items", Limits())
+        next_query = {"cursor": page["cursor"]} if "cursor" in page else {}
+        return [to_item(fields) for fields in page["items"]], next_query
 
     def wait(self, key: Data, etag: int = 0, timeout: Duration | None = None) -> Item | None:
         """Blocks until the key's ETag differs from etag, then returns its item, or None if the key is gone.

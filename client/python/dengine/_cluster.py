@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from ._connection import MIN_WITHDRAW_LEAD, Attempt, AttemptTimeout, Server, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
-from ._stop import NEVER, Stop
+from ._stop import NEVER, Stop, caller
 from ._values import Data, Item, encode_check, encode_op, parse_etag, parse_object, to_base64, to_bytes, to_item
 
 log = logging.getLogger("dengine")
@@ -259,7 +259,7 @@ class Cluster:
         if limits.retry_forever:
             return math.inf, BLOCKING_PROGRESS_LIMIT
         now = time.monotonic()
-        deadline = now + self.timeout if limits.deadline is None else limits.deadline
+        deadline = min(now + self.timeout, caller.deadline) if limits.deadline is None else limits.deadline
         return deadline, min(max((deadline - now - limits.wait) / 2, _MIN_PROGRESS_LIMIT), limits.max_progress_limit)
 
     def _switch_from(self, index: int, connection_lost: bool) -> None:

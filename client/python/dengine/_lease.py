@@ -10,7 +10,7 @@ from typing import Any, Mapping
 
 from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
-from ._stop import NEVER, ProcessStop, Stop, Stopped
+from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
 from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
 
 # Fractions of the TTL, measured from when the last renewal was first sent.
@@ -68,6 +68,7 @@ class Lease:
     def get(self, deadline: float, stop: Stop = NEVER) -> Item | None:
         return self._cluster.read([self.key], self._limits(deadline, stop)).get(self.key)
 
+    @uninterruptible()  # an abandoned put could be executed after the cleanup
     def put(self, deadline: float, *checks: Mapping[str, Any]) -> None:
         sent = time.monotonic()
         was_in_doubt = self._in_doubt
@@ -203,6 +204,7 @@ class Lease:
             self._cluster.transact([{"delete": self.key}], [{"key": self.key, "etag": item.etag}], self._limits(deadline))
         return True
 
+    @uninterruptible()
     def abandon(self, deadline: float) -> None:
         """Deletes the key if we may have written it. If that fails, the key is left to expire."""
         if self.in_owner_process() and (self.etag or self._in_doubt):

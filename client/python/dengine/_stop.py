@@ -7,10 +7,45 @@ import math
 import os
 import threading
 import time
+from typing import Iterator
 
 
 class Stopped(Exception):
     """A request was interrupted by its Stop. This exception never escapes the package."""
+
+
+class Interrupted(BaseException):
+    """The asyncio task that was waiting for a call was cancelled. This exception never escapes the package.
+
+    Like KeyboardInterrupt, it is raised only once, so the call can still send requests to clean up.
+    """
+
+
+class Caller(threading.local):
+    """The limits that an asyncio task places on the current thread's call."""
+
+    cancelled: threading.Event | None = None  # once set, the next Stop.check raises Interrupted
+    deadline = math.inf  # caps the client's timeout, for a call that had to wait for a thread
+
+
+caller = Caller()
+
+
+@contextlib.contextmanager
+def uninterruptible() -> Iterator[None]:
+    """Postpones Interrupted until after the block or the decorated function."""
+    cancelled = caller.cancelled
+    caller.cancelled = None
+    try:
+        yield
+    finally:
+        caller.cancelled = cancelled
+
+
+def _check_interrupt() -> None:
+    if caller.cancelled and caller.cancelled.is_set():
+        caller.cancelled = None
+        raise Interrupted
 
 
 class Stop:
@@ -33,6 +68,7 @@ class Stop:
         return time.monotonic() >= self.deadline
 
     def check(self) -> None:
+        _check_interrupt()
         if self.is_set():
             raise Stopped
 

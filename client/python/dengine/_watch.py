@@ -46,28 +46,42 @@ class Watch(Iterator[_T]):
         self.close()
 
     def __next__(self) -> _T:
+        while polled := self._poll():
+            result = self._advance(*polled)
+            if result is not None:
+                return result
+        raise StopIteration
+
+    def _poll(self) -> tuple[dict[str, Item], str] | None:
+        """Waits for updates and returns them with the new position, or None if the watch is closed.
+
+        It does not modify the watch, so its result can be discarded.
+        """
+        since = self._since
         while not self._stop.is_set():
             try:
-                updates, since = self._fetch_updates()
+                return self._fetch_updates(since)
             except Stopped:
                 break
             except Error as error:
                 if error.code != "too_old":
                     raise
-                self._since = ""
+                since = ""
                 self._stop.sleep(_RESYNC_DELAY)
-                continue
+        return None
 
-            changed = self._apply(updates)
-            self._since = since
-            if changed or self._first:
-                self._first = False
-                return self._make_result(self._items, changed)
-        raise StopIteration
+    def _advance(self, updates: dict[str, Item], since: str) -> _T | None:
+        """Applies the result of a poll. Returns the value to yield, or None if there is nothing new."""
+        changed = self._apply(updates)
+        self._since = since
+        if not changed and not self._first:
+            return None
 
-    def _fetch_updates(self) -> tuple[dict[str, Item], str]:
+        self._first = False
+        return self._make_result(self._items, changed)
+
+    def _fetch_updates(self, since: str) -> tuple[dict[str, Item], str]:
         """Reads pages until it reaches a consistent state. Returns the updates and the new position."""
-        since = self._since
         # When rereading all keys, assume that a key was deleted unless it appears in a page.
         updates = {} if since else {key: Item(key, b"", 0) for key in self._items}
         wait = POLL_WAIT if since else 0

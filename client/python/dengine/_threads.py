@@ -1,0 +1,125 @@
+"""Runs blocking calls in threads on behalf of asyncio tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import concurrent.futures
+import contextlib
+import math
+import os
+import sys
+import threading
+from typing import Any, Callable, Generic, TypeVar
+
+from ._errors import Error
+from ._stop import Interrupted, caller
+
+# Starting a thread blocks the event loop until the thread runs, so threads wait briefly for another call.
+_IDLE_TIMEOUT = 0.25
+_CLEANUP_WAIT = 1.0  # how long a cancelled task waits for clean_up
+
+_T = TypeVar("_T")
+
+
+class Call(Generic[_T]):
+    """A blocking function that runs in a Pool."""
+
+    def __init__(self, function: Callable[[], _T]):
+        self._function = function
+        self._cancelled = threading.Event()
+        self.future: concurrent.futures.Future[_T] = concurrent.futures.Future()
+        self.future.set_running_or_notify_cancel()  # keeps asyncio from cancelling the future
+
+    def run(self) -> None:
+        """Runs the function in the current thread, unless the call has already been interrupted."""
+        if self._cancelled.is_set():
+            self.future.set_exception(Interrupted())
+            return
+
+        caller.cancelled = self._cancelled
+        try:
+            self.future.set_result(self._function())
+        except BaseException as error:
+            self.future.set_exception(error)
+
+    async def result(self) -> _T:
+        """Waits for the result. If the task is cancelled, this interrupts the function without waiting for it."""
+        try:
+            return await asyncio.wrap_future(self.future)
+        except asyncio.CancelledError:
+            self._cancelled.set()
+            raise
+
+
+class Pool:
+    """Runs calls in order on a limited number of threads.
+
+    Unlike a ThreadPoolExecutor's, its threads exit when they are idle and don't keep the process from exiting.
+    """
+
+    def __init__(self, max_threads: float):
+        self._max_threads = max_threads
+        self._reset()
+
+    def _reset(self) -> None:
+        self._pid = os.getpid()
+        self._condition = threading.Condition()  # guards the attributes below
+        self._queue: collections.deque[Call[Any]] = collections.deque()
+        self._threads = 0
+        self._idle = 0
+
+    def submit(self, function: Callable[[], _T]) -> Call[_T]:
+        if self._pid != os.getpid():  # threads do not survive a fork
+            self._reset()
+
+        call = Call(function)
+        with self._condition:
+            if self._idle <= len(self._queue) and self._threads < self._max_threads:
+                threading.Thread(target=self._work, name="dengine call", daemon=True).start()
+                self._threads += 1
+            self._queue.append(call)
+            self._condition.notify()
+        return call
+
+    def _work(self) -> None:
+        while True:
+            with self._condition:
+                self._idle += 1
+                self._condition.wait_for(lambda: self._queue, _IDLE_TIMEOUT)
+                self._idle -= 1
+                if not self._queue:
+                    self._threads -= 1
+                    return
+                call = self._queue.popleft()
+            call.run()
+
+
+unlimited = Pool(math.inf)  # for calls that block by design, and for those that must not wait their turn
+
+
+async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
+    """Runs a function to completion, even if the task is cancelled.
+
+    If the task has already been cancelled, or is cancelled now, it only waits briefly, so that an outage does
+    not hold it up.
+    """
+    if sys.is_finalizing():  # an abandoned task is being destroyed, and starting a thread would hang
+        return
+
+    future = unlimited.submit(function).future
+    if cancelled:
+        await _wait_briefly(future)
+        return
+
+    try:
+        await asyncio.wrap_future(future)
+    except asyncio.CancelledError:
+        await _wait_briefly(future)
+        raise
+
+
+async def _wait_briefly(future: concurrent.futures.Future[None]) -> None:
+    """Waits for a future for up to _CLEANUP_WAIT, and ignores its result."""
+    with contextlib.suppress(asyncio.TimeoutError, Error):
+        await asyncio.wait_for(asyncio.wrap_future(future), _CLEANUP_WAIT)

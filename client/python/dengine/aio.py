@@ -1,0 +1,191 @@
+"""A client for asyncio applications.
+
+    db = dengine.aio.Client("lb1:8080,lb2:8080")
+    await db.put("colour", "blue")
+    async with db.lock("report") as lock:
+        await db.txn([{"put": "report/last", "value": "today"}], lock.check)
+
+It has the same calls, arguments and errors as dengine.Client, which documents them. The calls run in the
+package's own threads, so they neither block the event loop nor use its default executor.
+
+Cancelling a task stops its call. A cancelled write may or may not have been executed, but never more than
+once. A cancelled task does not leave a lock or registration behind.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextlib
+import functools
+import os
+import time
+from typing import Any, AsyncIterator, Callable, Iterable, Literal, Mapping, TypeVar
+
+from . import _client, _lock, _watch
+from ._cluster import DEFAULT_TIMEOUT
+from ._errors import Unavailable
+from ._stop import caller
+from ._threads import Pool, clean_up, unlimited
+from ._values import Data, Duration, Item, to_bytes, to_timeout
+
+__all__ = ["Client", "Lock", "Watch"]
+
+_MAX_CONCURRENT_CALLS = 64  # each needs a thread and a connection
+_MIN_TIME_FRACTION = 0.1  # a queued call is not sent with less of its timeout left than this
+
+_T = TypeVar("_T")
+_Held = TypeVar("_Held", _lock.Lock, _lock.Registration)
+
+
+class Client:
+    """Like dengine.Client, but for asyncio. Tasks and event loops can share it, and it does not need to be closed.
+
+    Up to 64 reads and writes run at a time, and the rest wait their turn within the timeout. Watches, waits,
+    locks and registrations do not count towards this limit.
+    """
+
+    def __init__(self, url: str | Iterable[str] | None = None, token: str | None = None,
+                 certs: str | os.PathLike[str] | None = None, timeout: Duration | None = DEFAULT_TIMEOUT,
+                 consistency: Literal["linearizable", "eventual"] = "linearizable"):
+        """Creates a client without connecting. It does not need a running event loop."""
+        self._db = _client.Client(url, token, certs, timeout, consistency)
+        self._timeout = to_timeout(timeout)
+        self._pool = Pool(_MAX_CONCURRENT_CALLS)
+
+    async def _run(self, function: Callable[[], _T]) -> _T:
+        """Runs a read or write once a thread is free. The wait counts towards the timeout."""
+        deadline = time.monotonic() + self._timeout
+
+        def run_in_time() -> _T:
+            # A write that is cut short would have an unknown outcome.
+            if deadline - time.monotonic() < self._timeout * _MIN_TIME_FRACTION:
+                raise Unavailable("the call timed out behind earlier calls and was not sent; the cluster may be down")
+            caller.deadline = deadline
+            return function()
+
+        return await self._pool.submit(run_in_time).result()
+
+    async def get(self, key: Data) -> Item | None:
+        """Returns the item for a key, or None if the key does not exist."""
+        return await self._run(lambda: self._db.get(key))
+
+    async def get_many(self, keys: Iterable[Data]) -> dict[str, Item]:
+        """Reads up to 1,000 keys from a consistent snapshot."""
+        return await self._run(lambda: self._db.get_many(keys))
+
+    async def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None,
+                  if_absent: bool = False) -> int:
+        """Stores a value and returns its ETag."""
+        return await self._run(lambda: self._db.put(key, value, ttl, etag, if_absent))
+
+    async def add(self, key: Data, by: int = 1, ttl: Duration | None = None) -> int:
+        """Adds to a key's decimal value and returns the sum."""
+        return await self._run(lambda: self._db.add(key, by, ttl))
+
+    async def delete(self, key: Data, etag: int | None = None) -> None:
+        """Removes a key if it exists."""
+        await self._run(lambda: self._db.delete(key, etag))
+
+    async def delete_prefix(self, prefix: Data) -> int:
+        """Atomically removes all keys with a prefix and returns how many there were."""
+        return await self._run(lambda: self._db.delete_prefix(prefix))
+
+    async def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
+        """Executes the writes in order, atomically and exactly once, if all checks pass."""
+        return await self._run(lambda: self._db.txn(writes, *checks))
+
+    async def list(self, prefix: Data = "") -> AsyncIterator[Item]:
+        """Yields all keys with the given prefix, in byte order. Use it with async for."""
+        query: dict[str, Data] = {"prefix": to_bytes(prefix, "prefix")}
+        while query:
+            items, query = await self._run(functools.partial(self._db._read_page, query))
+            for item in items:
+                yield item
+
+    async def wait(self, key: Data, etag: int = 0, timeout: Duration | None = None) -> Item | None:
+        """Waits until the key's ETag differs from etag, then returns its item, or None if the key is gone."""
+        return await unlimited.submit(lambda: self._db.wait(key, etag, timeout)).result()
+
+    def watch(self, prefix: Data) -> Watch[dict[str, Item]]:
+        """Returns an iterator that yields all keys with a prefix, first immediately and then after each change."""
+        return Watch(self._db.watch(prefix))
+
+    def changes(self, prefix: Data) -> Watch[builtins.list[Item]]:
+        """Like watch(), but reports which keys changed."""
+        return Watch(self._db.changes(prefix))
+
+    @contextlib.asynccontextmanager
+    async def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None) -> AsyncIterator[Lock]:
+        """Holds the named lock for the duration of an async with statement. It also excludes other tasks."""
+        async with _hold(lambda: self._db.lock(name, ttl, wait)) as lock:
+            yield Lock(lock)
+
+    @contextlib.asynccontextmanager
+    async def register(self, key: Data, value: Data, ttl: Duration = 10) -> AsyncIterator[None]:
+        """Keeps a key alive for the duration of an async with statement."""
+        async with _hold(lambda: self._db.register(key, value, ttl)):
+            yield
+
+
+class Watch(AsyncIterator[_T]):
+    """The iterator returned by Client.watch and Client.changes. It runs until it is closed.
+
+    If a task is cancelled while it waits for the next value, for example by a timeout, no change is lost and
+    the iteration can continue. The dict that Client.watch yields is only updated on the event loop, so other
+    tasks can read it.
+    """
+
+    def __init__(self, watch: _watch.Watch[_T]):
+        self._watch = watch
+
+    def close(self) -> None:
+        """Stops the iteration within a quarter of a second. It does not block."""
+        self._watch.close()
+
+    async def __aenter__(self) -> Watch[_T]:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    async def __anext__(self) -> _T:
+        while polled := await unlimited.submit(self._watch._poll).result():
+            result = self._watch._advance(*polled)
+            if result is not None:
+                return result
+        raise StopAsyncIteration
+
+
+class Lock:
+    """A lock held by Client.lock. See dengine.Lock for how to use etag and check."""
+
+    def __init__(self, lock: _lock.Lock):
+        self.etag: int = lock.etag
+        self.check: dict[str, Any] = lock.check
+        self._lock = lock
+
+    @property
+    def lost(self) -> bool:
+        """True if the key changed or went unrenewed for 80% of its TTL. Long jobs should check this periodically."""
+        return self._lock.lost
+
+
+@contextlib.asynccontextmanager
+async def _hold(acquire: Callable[[], _Held]) -> AsyncIterator[_Held]:
+    """Acquires a lock or registration, and releases it no matter when or how often the task is cancelled."""
+    entering = unlimited.submit(lambda: acquire().__enter__())
+    exc_type: type[BaseException] | None = None
+
+    def leave() -> None:
+        # If the task was cancelled too late to interrupt the acquisition, wait for it and undo it.
+        if entering.future.exception() is None:
+            entering.future.result().__exit__(exc_type)
+
+    try:
+        yield await entering.result()
+    except BaseException as error:
+        exc_type = type(error)
+        raise
+    finally:
+        await clean_up(leave, cancelled=exc_type is asyncio.CancelledError)

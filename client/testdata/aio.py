@@ -1,0 +1,293 @@
+"""Tests for dengine.aio. TestScenarios runs them as: aio.py URL PREFIX."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import logging
+import os
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+import unittest
+import warnings
+from urllib.parse import urlsplit
+
+import dengine
+import dengine.aio
+
+URL, PREFIX = sys.argv[1:]
+TIMEOUT = 30
+HOUR = 3600
+
+
+def async_test(test):
+    """Runs a test in a new event loop. It fails if the test uses the default executor or leaves a thread behind."""
+
+    async def main(self):
+        loop = asyncio.get_running_loop()
+        loop.run_in_executor = lambda *_: self.fail("the default executor was used")
+        loop.set_exception_handler(lambda _, context: self.unhandled.append(context))
+        await asyncio.wait_for(test(self), TIMEOUT)
+        await until("the threads to exit", lambda: threading.active_count() == 1)
+
+    @functools.wraps(test)
+    def run(self):
+        self.unhandled = []
+        asyncio.run(main(self))
+        self.assertEqual(self.unhandled, [])
+
+    return run
+
+
+async def until(what, condition):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out waiting for {what}")
+        await asyncio.sleep(0.01)
+
+
+async def cancel(*tasks):
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+
+
+async def stay_in(context):
+    async with context:
+        await asyncio.Event().wait()
+
+
+@contextlib.contextmanager
+def hung_server():
+    with socket.create_server(("127.0.0.1", 0), backlog=256) as server:
+        yield f"127.0.0.1:{server.getsockname()[1]}"
+
+
+class DelayingProxy:
+    """Holds back the first request that contains a marker, and delivers it later even if its client has left."""
+
+    def __init__(self, marker):
+        self.marker = marker
+        self.holding = asyncio.Event()
+        self.resume = asyncio.Event()
+        self.answered = asyncio.Event()
+
+    async def __aenter__(self):
+        self.handlers = []
+        self.server = await asyncio.start_server(
+            lambda *streams: self.handlers.append(asyncio.create_task(self.serve(*streams))), "127.0.0.1")
+        self.url = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
+        return self
+
+    async def __aexit__(self, *_):
+        self.server.close()
+        await cancel(*self.handlers)
+
+    async def serve(self, client_reader, client_writer):
+        reader, writer = await asyncio.open_connection(urlsplit(URL).hostname, urlsplit(URL).port)
+        with contextlib.closing(writer), contextlib.closing(client_writer):
+            while request := await self.read_message(client_reader):
+                held = self.marker in request and not self.holding.is_set()
+                if held:
+                    self.holding.set()
+                    await self.resume.wait()
+                writer.write(request)
+                client_writer.write(await self.read_message(reader))
+                if held:
+                    self.answered.set()
+
+    @staticmethod
+    async def read_message(reader):
+        try:
+            head = await reader.readuntil(b"\r\n\r\n")
+        except (asyncio.IncompleteReadError, ConnectionError):
+            return b""
+        length = head.lower().partition(b"content-length:")[2].partition(b"\r")[0]
+        return head + await reader.readexactly(int(length or 0))
+
+
+class ClientTest(unittest.TestCase):
+    def setUp(self):
+        self.db = dengine.aio.Client(URL, timeout=TIMEOUT)
+        self.key = f"{PREFIX}{self._testMethodName}/"
+
+    def test_has_same_calls_as_blocking_client(self):
+        def calls(cls):
+            return {name: list(inspect.signature(method).parameters.values())
+                    for name, method in vars(cls).items() if name == "__init__" or not name.startswith("_")}
+
+        self.assertEqual(calls(dengine.aio.Client), calls(dengine.Client))
+
+    @async_test
+    async def test_calls_pass_on_arguments_results_and_errors(self):
+        db, a, n = self.db, self.key + "a", self.key + "n"
+        etag = await db.put(a, "1", etag=0)
+        self.assertEqual(await db.get(a), (a, b"1", etag))
+        self.assertEqual(await db.wait(a), (a, b"1", etag))
+        self.assertEqual(await db.add(n, 5), 5)
+        self.assertEqual(sorted(await db.get_many([a, n])), [a, n])
+
+        for call in (db.put(a, "2", etag=0), db.put(a, "2", if_absent=True), db.delete(a, etag + 1),
+                     db.txn([{"delete": a}], {"key": a, "exists": False})):
+            with self.assertRaises(dengine.ConditionFailed):
+                await call
+        with self.assertRaises(TimeoutError):
+            await db.wait(a, etag, timeout=0.5)
+
+        await db.delete(a)
+        self.assertEqual(await db.delete_prefix(self.key), 1)
+
+    @async_test
+    async def test_list_reads_all_pages(self):
+        keys = [f"{self.key}{i:04}" for i in range(1200)]
+        for half in (keys[:600], keys[600:]):
+            await self.db.txn([{"put": key, "value": ""} for key in half])
+
+        self.assertEqual([item.key async for item in self.db.list(self.key)], keys)
+
+    @async_test
+    async def test_lock_excludes_others_and_reports_its_loss(self):
+        with self.assertRaises(dengine.LockLost):
+            async with self.db.lock(self.key, ttl=HOUR) as lock:
+                await self.db.txn([{"put": self.key, "value": ""}], lock.check)
+                with self.assertRaises(dengine.LockHeld):
+                    await stay_in(self.db.lock(self.key, wait=0))
+                await self.db.delete("locks/" + self.key)
+
+    @async_test
+    async def test_lost_lock_does_not_hide_exception(self):
+        with self.assertRaises(KeyError):
+            async with self.db.lock(self.key, ttl=HOUR):
+                await self.db.delete("locks/" + self.key)
+                raise KeyError
+
+    @async_test
+    async def test_watches_and_waits_do_not_starve_other_calls(self):
+        async with self.db.lock(self.key, ttl=HOUR):
+            watches = [self.db.watch(self.key) for _ in range(70)]
+            for watch in watches:
+                await watch.__anext__()
+            changes = asyncio.gather(*(watch.__anext__() for watch in watches))
+            waiters = [asyncio.create_task(stay_in(self.db.lock(self.key))) for _ in range(70)]
+            waiters += [asyncio.create_task(self.db.wait(self.key + "never")) for _ in range(70)]
+            await until("all of them to block", lambda: threading.active_count() > 210)
+
+            await self.db.put(self.key, "1")
+            self.assertEqual([list(items) for items in await changes], [[self.key]] * 70)
+            await cancel(*waiters)
+
+    @async_test
+    async def test_cancelled_watch_loses_no_change(self):
+        async with self.db.changes(self.key) as watch:
+            self.assertEqual(await watch.__anext__(), [])
+            await self.db.put(self.key, "1")
+
+            # Block the loop until the poll has finished, so that the task is cancelled before it gets the result.
+            task = asyncio.create_task(watch.__anext__())
+            await asyncio.sleep(0)
+            for thread in threading.enumerate()[1:]:
+                thread.join(TIMEOUT)
+            await cancel(task)
+
+            self.assertTrue(task.cancelled())
+            self.assertEqual([item.text for item in await watch.__anext__()], ["1"])
+        self.assertEqual([items async for items in watch], [])
+
+    @async_test
+    async def test_cancelling_stops_calls_to_hung_server(self):
+        with hung_server() as url:
+            db = dengine.aio.Client(url, timeout=None)
+            calls = [db.get("a"), db.add("a"), db.wait("a"), db.watch("a").__anext__(),
+                     stay_in(db.lock("a")), stay_in(db.register("a", "", ttl=HOUR))]
+            tasks = [asyncio.create_task(call) for call in calls]
+            await until("the calls to start", lambda: threading.active_count() > len(tasks))
+
+            await cancel(*tasks)
+            await until("the calls to stop", lambda: threading.active_count() == 1)
+
+    @async_test
+    async def test_queued_calls_are_not_sent_after_their_timeout(self):
+        with hung_server() as url:
+            db = dengine.aio.Client(url, timeout=2)
+            errors = await asyncio.gather(*(db.add("a") for _ in range(2000)), return_exceptions=True)
+
+        self.assertEqual({type(error) for error in errors}, {dengine.OutcomeUnknown, dengine.Unavailable})
+        self.assertLess(sum(isinstance(error, dengine.OutcomeUnknown) for error in errors), 1000)
+
+    @async_test
+    async def test_cancelling_during_write_leaves_no_key(self):
+        async def enter_and_leave(context):
+            async with context:
+                pass
+
+        for marker, hold, key in [
+            (b"put_base64", lambda db: db.lock(self.key, ttl=HOUR), "locks/" + self.key),
+            (b"put_base64", lambda db: db.register(self.key, "", ttl=HOUR), self.key),
+            (b"delete_base64", lambda db: db.lock(self.key, ttl=HOUR), "locks/" + self.key),
+        ]:
+            async with DelayingProxy(marker) as proxy:
+                task = asyncio.create_task(enter_and_leave(hold(dengine.aio.Client(proxy.url))))
+                await proxy.holding.wait()
+                await cancel(task)
+                proxy.resume.set()
+                await proxy.answered.wait()
+                await until("the cleanup", lambda: threading.active_count() == 1)
+
+            self.assertTrue(task.cancelled())
+            self.assertIsNone(await self.db.get(key), marker)
+
+    @async_test
+    async def test_repeated_cancellation_leaves_no_lock_and_repeats_no_write(self):
+        async def work(name):
+            async with self.db.lock(name, ttl=HOUR):
+                await self.db.add(name)
+
+        start = time.monotonic()
+        await work(self.key)
+        duration = time.monotonic() - start
+
+        for i in range(100):
+            task = asyncio.create_task(work(f"{self.key}{i}"))
+            await asyncio.sleep(random.uniform(0, min(duration, 0.05)))
+            while task.cancel():  # as anyio does
+                await asyncio.sleep(0)
+        await until("the cleanup", lambda: threading.active_count() == 1)
+
+        self.assertEqual([item async for item in self.db.list("locks/" + self.key)], [])
+        self.assertEqual({item.text async for item in self.db.list(self.key)}, {"1"})
+
+    def test_forked_process_does_not_rely_on_parents_threads(self):
+        asyncio.run(self.db.get(self.key))  # leaves a thread idle
+
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # about forking while threads are running
+            child = os.fork()
+        if child == 0:
+            try:
+                asyncio.run(asyncio.wait_for(self.db.put(self.key, "child"), TIMEOUT))
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+
+        self.assertIsNotNone(asyncio.run(self.db.get(self.key)))
+
+    def test_process_exits_while_task_holds_lock(self):
+        program = f"""if True:
+            import asyncio, dengine.aio
+            async def hold():
+                async with dengine.aio.Client({URL!r}).lock({self.key!r}):
+                    loop.stop()
+                    await asyncio.sleep({HOUR})
+            loop = asyncio.new_event_loop()
+            task = loop.create_task(hold())
+            loop.run_forever()"""
+        subprocess.run([sys.executable, "-BSc", program], check=True, timeout=TIMEOUT, capture_output=True)
+
+
+logging.getLogger("dengine").setLevel(logging.ERROR)
+unittest.main(argv=sys.argv[:1])
