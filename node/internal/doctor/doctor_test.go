@@ -69,9 +69,9 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 		}
 	}
 	withoutNames := func(m []doctor.Response) { // only n2 responds, at the address given by the user
-		hide(&m[0], "no such host")
-		hide(&m[2], "no such host")
-		m[1].StatusError, m[1].APIError = "no such host", "no such host"
+		hide(&m[0], "cannot resolve the host name")
+		hide(&m[2], "cannot resolve the host name")
+		m[1].StatusError, m[1].APIError = "cannot resolve the host name", "cannot resolve the host name"
 		m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 	}
 	loseLeader := func(m *doctor.Response) {
@@ -156,7 +156,7 @@ func TestDiagnosticReportsMatchGoldenFile(t *testing.T) {
 		}, 2},
 		{"no member responds", 3, func(m []doctor.Response) {
 			for i := range m {
-				hide(&m[i], "no such host")
+				hide(&m[i], "cannot resolve the host name")
 			}
 		}, 1},
 		{"the settings list a removed node", 3, func(m []doctor.Response) {

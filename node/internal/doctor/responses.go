@@ -179,6 +179,8 @@ func describeError(ctx context.Context, err error) string {
 		return ""
 	case ctx.Err() != nil:
 		return "timed out"
+	case errors.As(err, new(*net.DNSError)):
+		return "cannot resolve the host name"
 	}
 
 	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
