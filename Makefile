@@ -157,13 +157,13 @@ soak: ## check that a client writes at full speed while leaders are killed (15 m
 	@$(GO) build -o $(BIN)/ ./test/soak
 	@$(BIN)/soak $(call option,MINUTES,--rounds) $(if $(PYTHON),--python) $(if $(DIRECT),--direct)
 
-# ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
+# ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/internals/chaos.md.
 chaos: ## inject faults and check the histories with Porcupine (45 minutes)
 	@$(GO) build -o $(BIN)/chaos ./test/chaos/cmd
 	@$(BIN)/chaos --results bench/results/chaos.jsonl $(call option,ROUNDS,--rounds) $(call option,SECONDS,--seconds) \
 		$(call option,SEED,--seed) $(call option,FAULTS,--faults) $(call option,LEVEL,--level) $(call option,STALENESS,--staleness) \
-		$(call option,NODES,--nodes) $(call option,STORE,--store) $(call option,JOBS,--jobs) \
+		$(call option,NODES,--nodes) $(call option,JOBS,--jobs) \
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
 
 chaos-broken: ## check that each chaos workload catches deliberately broken nodes (4 minutes)

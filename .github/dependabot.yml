@@ -18,7 +18,7 @@ updates:
     groups:
       # Updating one of these means reviewing docs/internals/upstream.md, which must not hold up the rest.
       needs-review:
-        patterns: ["*/raft-wal", "*/go-msgpack/v2", "*/bbolt", "*/fasthttp", "*/go-proxyproto", "*/nfpm/v2"]
+        patterns: ["*/raft-boltdb/v2", "*/go-msgpack/v2", "*/bbolt", "*/fasthttp", "*/go-proxyproto", "*/nfpm/v2"]
       go:
         patterns: ["*"]
     commit-message:

@@ -48,8 +48,8 @@ func writeChart(r benchmark.Result) benchmark.Chart {
 	chart := benchmark.Chart{Title: "Server capacity: durable writes per second (more is better)"}
 	for _, n := range []int{1, 16, 64, 256} {
 		chart.Panels = append(chart.Panels, throughputPanel(r, benchmark.ClientsHeading(n), []series{
-			{directLabel, writeKey(storeSystem(bestStore), atLeader, n), true},
-			{balancedLabel, writeKey(storeSystem(bestStore), atBalancer, n), true},
+			{directLabel, writeKey("dengine", atLeader, n), true},
+			{balancedLabel, writeKey("dengine", atBalancer, n), true},
 			{"etcd", writeKey("etcd", atLeader, n), false},
 		}))
 	}

@@ -51,7 +51,7 @@ func transactionTargets() []benchmark.Target {
 
 func measureTransactions(b *bench, t harness.T) {
 	e := startEtcd(t)
-	d := startDengine(t, harness.Options{Bank: true, NoLB: true, NodeArgs: []string{"--log-store", bestStore}})
+	d := startDengine(t, harness.Options{Bank: true, NoLB: true})
 	stream := func(n int) benchmark.Stream {
 		return benchmark.Stream{Servers: []string{d.leader.HTTP}, Connections: n, InFlight: n}
 	}

@@ -9,9 +9,6 @@ import (
 // writerCounts lists the numbers of concurrent writes to measure.
 var writerCounts = [...]int{1, 16, 64, 256, 1000}
 
-// logStores lists the --log-store values to measure.
-var logStores = [...]string{"bolt", "wal"}
-
 // writeSuite benchmarks durable writes against etcd.
 func writeSuite() suite {
 	return suite{
@@ -29,45 +26,32 @@ func writeKey(system, at string, n int) benchmark.Key {
 	return benchmark.Key{System: system, Workload: "writes", Endpoint: at, Connections: n}
 }
 
-func storeSystem(store string) string { return "dengine, " + store }
-
-// measureWrites keeps all the clusters running and measures them back to back at each concurrency
+// measureWrites keeps both clusters running and measures them back to back at each concurrency
 // level, because the speed of a shared disk can vary by a factor of three over time.
 func measureWrites(b *bench, t harness.T) {
 	e := startEtcd(t)
-	variants := []variant{{e, func(n int) measurement { return e.write(t, writeKey("etcd", atLeader, n)) }}}
-	for _, store := range logStores {
-		variants = append(variants, storeVariants(t, store)...)
+	d := startDengine(t, harness.Options{})
+	write := func(at, addr string) func(n int) measurement {
+		return func(n int) measurement {
+			s := benchmark.Stream{Servers: []string{addr}, Connections: n, InFlight: n}
+			return open(t, writeKey("dengine", at, n), s.Put(benchmark.Value, benchmark.RandomKey))
+		}
+	}
+
+	variants := []variant{
+		{e, func(n int) measurement { return e.write(t, writeKey("etcd", atLeader, n)) }},
+		{d, write(atLeader, d.leader.HTTP)},
+		{withBalancer{d}, write(atBalancer, d.Frontend)},
 	}
 	for _, n := range writerCounts {
 		b.measureEach(t, n, variants...)
 	}
 }
 
-// storeVariants starts a cluster with the given log store. It returns one variant that writes
-// directly to the leader and one that goes through the balancer.
-func storeVariants(t harness.T, store string) []variant {
-	d := startDengine(t, harness.Options{NodeArgs: []string{"--log-store", store}})
-	write := func(at, addr string) func(n int) measurement {
-		return func(n int) measurement {
-			s := benchmark.Stream{Servers: []string{addr}, Connections: n, InFlight: n}
-			return open(t, writeKey(storeSystem(store), at, n), s.Put(benchmark.Value, benchmark.RandomKey))
-		}
-	}
-
-	return []variant{
-		{d, write(atLeader, d.leader.HTTP)},
-		{withBalancer{d}, write(atBalancer, d.Frontend)},
-	}
-}
-
-// bestStore is the faster of the log stores. It is the one that must meet etcdTargets.
-const bestStore = "wal"
-
 // Minimum throughput ratios, keyed by the number of concurrent writes. etcdTargets is relative to
 // etcd, and balancerTargets is relative to writing directly to the leader.
 var (
-	etcdTargets     = map[int]float64{1: 1.3, 256: 2.8}
+	etcdTargets     = map[int]float64{1: 0.85, 256: 2.2}
 	balancerTargets = map[int]float64{256: 0.75}
 )
 
@@ -82,14 +66,9 @@ func writeTargets() (out []benchmark.Target) {
 		return func(n int) benchmark.Key { return writeKey(system, at, n) }
 	}
 
-	etcd, best := key("etcd", atLeader), key(storeSystem(bestStore), atLeader)
-	add("writes, bolt / etcd", key(storeSystem("bolt"), atLeader), etcd, benchmark.PerSecond, nil)
-	add("writes, "+bestStore+" / etcd", best, etcd, benchmark.PerSecond, etcdTargets)
-	for _, store := range logStores {
-		add("writes, "+store+", through the balancer / at the leader",
-			key(storeSystem(store), atBalancer), key(storeSystem(store), atLeader), benchmark.PerSecond, balancerTargets)
-	}
-	add("writes, wal / bolt", key(storeSystem("wal"), atLeader), key(storeSystem("bolt"), atLeader), benchmark.PerSecond, nil)
-	add("p99 of writes, "+bestStore+" / etcd", best, etcd, benchmark.P99, nil)
+	etcd, direct := key("etcd", atLeader), key("dengine", atLeader)
+	add("writes, dengine / etcd", direct, etcd, benchmark.PerSecond, etcdTargets)
+	add("writes, through the balancer / at the leader", key("dengine", atBalancer), direct, benchmark.PerSecond, balancerTargets)
+	add("p99 of writes, dengine / etcd", direct, etcd, benchmark.P99, nil)
 	return out
 }

@@ -10,12 +10,12 @@ import (
 func TestWriteBenchmarkHighlightsMissedGoals(t *testing.T) {
 	t.Parallel()
 	for perSecond, want := range map[float64]string{
-		280: "|2.80 (≥2.8)|",
-		270: "|2.70 (≥2.8) **missed**|",
+		220: "|2.20 (≥2.2)|",
+		210: "|2.10 (≥2.2) **missed**|",
 	} {
 		var rec benchmark.Recorder
 		rec.Record(1, writeKey("etcd", atLeader, 256), benchmark.Sample{PerSecond: 100, LoadCores: 1, ServerCores: 1})
-		rec.Record(1, writeKey(storeSystem("wal"), atLeader, 256), benchmark.Sample{PerSecond: perSecond, LoadCores: 1})
+		rec.Record(1, writeKey("dengine", atLeader, 256), benchmark.Sample{PerSecond: perSecond, LoadCores: 1})
 
 		out := writeSuite().tables(benchmark.Result{Rows: rec.Rows(), Ratios: rec.Evaluate(writeTargets())})
 		if !strings.Contains(out, want) {
@@ -33,7 +33,7 @@ func TestWriteBenchmarkChecksEveryPerformanceGoal(t *testing.T) {
 		}
 	}
 
-	if want := len(etcdTargets) + 2*len(balancerTargets); found != want {
+	if want := len(etcdTargets) + len(balancerTargets); found != want {
 		t.Errorf("%d comparisons have a performance goal, want %d", found, want)
 	}
 }

@@ -14,6 +14,6 @@ func TestClusterSurvivesPowerCuts(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 
-	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "power"), Store: "wal", Duration: 2 * time.Second, Seed: seed}
+	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "power"), Duration: 2 * time.Second, Seed: seed}
 	wantPassed(t, runShortRound(t, harness.Start(t, s.Options()), s))
 }

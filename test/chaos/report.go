@@ -24,7 +24,6 @@ type Row struct {
 	Level   string `json:"level"`
 	Fault   string `json:"fault"` // fault name, or two joined by "+"
 	Nodes   int    `json:"nodes"`
-	Store   string `json:"store"`
 	Seed    uint64 `json:"seed"`
 	Command string `json:"command"` // reruns the round
 
@@ -51,7 +50,7 @@ type Row struct {
 func newRow(s Setup) Row {
 	s = s.withDefaults()
 	return Row{
-		Level: s.Reads.String(), Fault: nemesis.Names(s.Faults), Nodes: s.Nodes, Store: s.Store,
+		Level: s.Reads.String(), Fault: nemesis.Names(s.Faults), Nodes: s.Nodes,
 		Seed: s.Seed, Command: s.Command(),
 	}
 }
@@ -93,7 +92,7 @@ func (r *round) row(healthy float64) Row {
 // WriteTable writes rows as a Markdown table, followed by notes on individual rounds.
 func WriteTable(w io.Writer, rows []Row) error {
 	header := []string{
-		"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes",
+		"round", "fault", "level", "nodes", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes",
 		"unknown outcomes", "elections", "installed snapshots", "faults caused", "longest stall", "seed", "verdict",
 	}
 
@@ -115,7 +114,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 			fmt.Fprintf(&notes, "\n- round %d: %d × %s", i+1, r.Reasons[reason], reason)
 		}
 
-		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.HealthyPerSecond,
+		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Operations, r.PerSecond, r.HealthyPerSecond,
 			r.Reads, r.Acked, r.Unknown, r.Elections, r.Snapshots, r.Faults, formatSeconds(r.LongestStall), r.Seed, verdict))
 	}
 
@@ -148,7 +147,7 @@ func WriteSummary(w io.Writer, command string, rows []Row) error {
 	}
 
 	fault := func(r Row) string { return r.Fault }
-	setting := func(r Row) string { return fmt.Sprintf("%s; %d nodes, %s", r.Level, r.Nodes, r.Store) }
+	setting := func(r Row) string { return fmt.Sprintf("%s; %d nodes", r.Level, r.Nodes) }
 	_, err := fmt.Fprintf(w, "`%s`; before the first fault of a round %.0f operations a second (median).\n%s%s%s%s",
 		command, stats.Quantile(healthy, 0.5),
 		totalsTable("all", rows, func(Row) string { return "rounds" }),

@@ -124,7 +124,7 @@ func TestFailedChaosRoundSavesHistoryAndLogs(t *testing.T) {
 
 	var e evidence
 	readJSON(t, filepath.Join(row.EvidenceDir, "round.json"), &e)
-	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want {
+	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 SECONDS=3 SEED=42"; e.Command != want {
 		t.Errorf("saved command = %q, want %q", e.Command, want)
 	}
 	if len(e.Faults) != row.Faults {
@@ -198,7 +198,7 @@ func readJSON(t *testing.T, file string, v any) {
 var linearizable = workload.Consistency{Level: "linearizable"}
 
 // This is a short version of "make chaos". It injects each fault once into a three-node cluster,
-// two at a time, splitting them between the two log stores. Only two of the membership faults are
+// two at a time, splitting them between two clusters. Only two of the membership faults are
 // included.
 func TestClusterSurvivesEachFault(t *testing.T) {
 	t.Parallel()
@@ -210,10 +210,10 @@ func TestClusterSurvivesEachFault(t *testing.T) {
 	pairs := slices.Collect(slices.Chunk(faults, 2))
 	half := (len(pairs) + 1) / 2
 
-	for store, pairs := range map[string][][]nemesis.Fault{"wal": pairs[:half], "bolt": pairs[half:]} {
-		t.Run(store, func(t *testing.T) {
+	for name, pairs := range map[string][][]nemesis.Fault{"first half": pairs[:half], "second half": pairs[half:]} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Store: store, Duration: time.Second, Seed: seed}
+			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Duration: time.Second, Seed: seed}
 			c := harness.Start(t, s.Options())
 
 			elections := uint64(0)

@@ -19,10 +19,10 @@ func TestClusterSurvivesSlowNetworkAndCPU(t *testing.T) {
 	}
 }
 
-// The "behind" fault must force a follower to install a snapshot, even with raft-wal.
+// The "behind" fault must force a follower to install a snapshot.
 func TestChaosRoundReportsInstalledSnapshots(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "behind"), Store: "wal", Duration: time.Second, Seed: seed}
+	s := Setup{Reads: linearizable, Faults: faultsNamed(t, "behind"), Duration: time.Second, Seed: seed}
 
 	row := runShortRound(t, harness.Start(t, s.Options()), s)
 

@@ -10,7 +10,7 @@ import (
 )
 
 // Directory is an in-memory copy of a directory tree, keyed by relative path. Trailing zeros are
-// trimmed from each file because raft-wal segments are 64 MiB and mostly empty.
+// trimmed from each file because bbolt grows its file ahead of the data.
 type Directory map[string]DirFile
 
 // DirFile holds a file's contents, with trailing zeros trimmed, and its original size.

@@ -236,9 +236,8 @@ func callerKilled(ctx context.Context) bool {
 	return pending&(1<<(syscall.SIGKILL-1)) != 0
 }
 
-// Statfs reports a total size of 64 MiB, so that nodes use small log segments, but 4 GiB of free
-// space.
+// Statfs reports an empty 4 GiB disk.
 func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
-	*out = fuse.StatfsOut{Bsize: 4096, Frsize: 4096, Blocks: 16 << 10, Bfree: 1 << 20, Bavail: 1 << 20, NameLen: 255}
+	*out = fuse.StatfsOut{Bsize: 4096, Frsize: 4096, Blocks: 1 << 20, Bfree: 1 << 20, Bavail: 1 << 20, NameLen: 255}
 	return 0
 }

@@ -35,8 +35,8 @@ type clients struct {
 func smallKey(n int) string   { return fmt.Sprint("short/", n) }
 func smallValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
 
-// largeValue returns n followed by almost 1 MiB of small 64-bit integers, which raft-wal could
-// mistake for frames.
+// largeValue returns n followed by almost 1 MiB of small 64-bit integers, which resemble the page
+// IDs in a bbolt file.
 func largeValue(n int) string {
 	rng := rand.New(rand.NewPCG(uint64(n), 0))
 	b := fmt.Appendf(make([]byte, 0, 1<<20), "%d %*s", n, n%8, "")

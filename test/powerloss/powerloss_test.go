@@ -51,7 +51,6 @@ func (t *tally) String() string {
 
 // A testPlan lists the scenarios to run on one cluster after its first start.
 type testPlan struct {
-	store     string
 	worstCase bool
 	scenarios []string
 }
@@ -59,20 +58,20 @@ type testPlan struct {
 // defaultPlans covers every scenario at least once. Scenarios that are meant to catch a missing
 // fsync run in worst-case mode.
 var defaultPlans = []testPlan{
-	{"wal", true, []string{"append", "election", "slow leader", "conflict", "failed fsync", "kill", "restore"}},
-	{"wal", false, []string{"large append", "new segment", "install snapshot", "recover"}},
-	{"bolt", true, []string{"append", "compaction", "failed fsync"}},
-	{"bolt", false, []string{"snapshot", "start", "new member", "online restore"}},
+	{true, []string{"append", "election", "slow leader", "conflict"}},
+	{false, []string{"large append", "file growth", "install snapshot", "recover"}},
+	{true, []string{"compaction", "failed fsync", "kill", "restore"}},
+	{false, []string{"snapshot", "start", "new member", "online restore"}},
 }
 
 func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {
-	c := newCluster(t, plan.store, seed, tally)
+	c := newCluster(t, seed, tally)
 	c.worstCase = plan.worstCase
 	run := func(name string, scenario func(*cluster)) {
 		t.Log(time.Now().UTC().Format(time.StampMilli), name)
 		scenario(c)
 		c.deleteLargeValue()
-		tally.add(fmt.Sprintf("scenarios with %s: %s", plan.store, name), 1)
+		tally.add("scenarios: "+name, 1)
 	}
 
 	run("first start", firstStart)
@@ -98,15 +97,15 @@ func TestPowerCuts(t *testing.T) {
 	}
 
 	for i, plan := range defaultPlans {
-		t.Run(plan.store, func(t *testing.T) {
+		t.Run(fmt.Sprint("plan ", i+1), func(t *testing.T) {
 			t.Parallel()
 			plan.run(t, *firstSeed+uint64(i), tally)
 		})
 	}
 }
 
-// runRandomPlans runs all scenarios in random order against both log stores until the number of
-// cuts set by -cuts is reached.
+// runRandomPlans runs all scenarios in random order until the number of cuts set by -cuts is
+// reached.
 func runRandomPlans(t *testing.T, tally *tally) {
 	const scenariosPerPlan = 4
 	rng := rand.New(rand.NewPCG(*firstSeed, 1))
@@ -115,9 +114,7 @@ func runRandomPlans(t *testing.T, tally *tally) {
 	for {
 		rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 		for batch := range slices.Chunk(names, scenariosPerPlan) {
-			for _, store := range []string{"wal", "bolt"} {
-				t.Run(store, func(t *testing.T) { testPlan{store: store, scenarios: batch}.run(t, rng.Uint64(), tally) })
-			}
+			t.Run("random", func(t *testing.T) { testPlan{scenarios: batch}.run(t, rng.Uint64(), tally) })
 			if t.Failed() || tally.add(cutsCounter, 0) >= *wantCuts {
 				return
 			}

@@ -1,7 +1,6 @@
 package powerloss
 
 import (
-	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -14,7 +13,7 @@ import (
 var scenarios = map[string]func(*cluster){
 	"append":           underLoad(false, logSync, 4),
 	"large append":     underLoad(true, logSync, 12),
-	"new segment":      underLoad(true, logGrowth, 10),
+	"file growth":      underLoad(true, logGrowth, 10),
 	"snapshot":         underLoad(true, snapshotSync, 16),
 	"compaction":       underLoad(true, `^fsync .*snapshots$`, 20),
 	"slow leader":      slowLeader,
@@ -32,9 +31,9 @@ var scenarios = map[string]func(*cluster){
 
 // Patterns that match disk operations; see powerdisk.Disk.FreezeAt.
 const (
-	logFile      = `(\.wal|raft\.db)$`
+	logFile      = `raft\.db$`
 	logSync      = `^fsync .*` + logFile
-	logGrowth    = `^create .*wal/meta\.json|^truncate .*raft\.db`
+	logGrowth    = `^truncate .*` + logFile
 	snapshotSync = `^fsync .*state\.bin`
 )
 
@@ -102,7 +101,7 @@ func election(c *cluster) {
 // durable.
 func killThenCut(c *cluster) {
 	c.startLargeWrites()
-	patterns := []string{logSync, `^fsync .*wal$|^truncate .*raft\.db`, `^fsync .*snapshots$`}
+	patterns := []string{logSync, logGrowth, `^fsync .*snapshots$`}
 	pattern := patterns[0]
 	if !c.worstCase {
 		pattern = patterns[c.rng.IntN(len(patterns))]
@@ -177,10 +176,6 @@ func (c *cluster) fetchLogRange(p node) logRange {
 func failedSync(c *cluster) {
 	_, others := c.roles()
 	p := others[0]
-	segments, _ := filepath.Glob(filepath.Join(p.Dir, "wal", "*.wal")) // only fails on a malformed pattern
-	for _, path := range segments {
-		_, _ = os.ReadFile(path) // FUSE only caches a small write if the page is already cached
-	}
 
 	skip := 1 // in a raft.db append, the second fsync is for the meta page
 	if !c.worstCase {

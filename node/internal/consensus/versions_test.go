@@ -18,10 +18,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// legacyFile returns a file written by revision 11d1590e. Never regenerate these files.
+// legacyFile returns a file written by the revision that its directory is named after. Never
+// regenerate these files.
 func legacyFile(t *testing.T, name string) []byte {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", "11d1590e", name))
+	b, err := os.ReadFile(filepath.Join("testdata", name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +32,7 @@ func legacyFile(t *testing.T, name string) []byte {
 // Restoring a JSON backup from a development build preserves its keys, values, ETags and TTLs.
 func TestBackupFromOlderBuildCanBeRestored(t *testing.T) {
 	t.Parallel()
-	c := restoreCluster(t, 1, legacyFile(t, "backup.json"))
+	c := restoreCluster(t, 1, legacyFile(t, "11d1590e/backup.json"))
 	c.startAll()
 	l := c.Leader()
 
@@ -59,16 +60,26 @@ func TestBackupFromOlderBuildCanBeRestored(t *testing.T) {
 // and leave the directory untouched.
 func TestDataDirFromOlderBuildIsRejected(t *testing.T) {
 	t.Parallel()
-	identity := string(legacyFile(t, "node.json"))
-	for name, files := range map[string]map[string]string{
-		"stopped":             {"node.json": identity, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state"},
-		"copied without LOCK": {"node.json": identity},
-		"interrupted restore": {"successor/node.json": identity, "LOCK": "4711\n"},
-		"without checksums":   {"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"},
+	identity := string(legacyFile(t, "11d1590e/node.json"))
+	walIdentity := string(legacyFile(t, "3d80800e/node.json"))
+	const jsonBackup, anyBackup = "dengine-node backup --format json", "dengine-node backup --out"
+
+	for _, tt := range []struct {
+		name, advice string
+		files        map[string]string
+	}{
+		{"stopped", jsonBackup, map[string]string{
+			"node.json": identity, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state",
+		}},
+		{"copied without LOCK", jsonBackup, map[string]string{"node.json": identity}},
+		{"interrupted restore", jsonBackup, map[string]string{"successor/node.json": identity, "LOCK": "4711\n"}},
+		{"without checksums", jsonBackup, map[string]string{"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"}},
+		{"raft-wal", anyBackup, map[string]string{"node.json": walIdentity, "LOCK": "4711\n", "wal/meta.json": "{}"}},
+		{"raft-wal, interrupted restore", anyBackup, map[string]string{"successor/node.json": walIdentity}},
 	} {
-		t.Run(name, func(t *testing.T) {
+		t.Run(tt.name, func(t *testing.T) {
 			cfg := newCluster(t, 1).Configs[0]
-			for file, content := range files {
+			for file, content := range tt.files {
 				path := filepath.Join(cfg.DataDir, file)
 				if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 					t.Fatal(err)
@@ -80,12 +91,12 @@ func TestDataDirFromOlderBuildIsRejected(t *testing.T) {
 
 			_, openErr := clustertest.Open(cfg, nil)
 			_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(legacyFile(t, "backup.json")), nil)
+			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(legacyFile(t, "11d1590e/backup.json")), nil)
 
 			for op, err := range map[string]error{"Open": openErr, "OpenSurvivor": recoverErr, "Restore": restoreErr} {
-				wantErrorContains(t, op, err, "dengine-node backup --format json", "dengine-node restore")
+				wantErrorContains(t, op, err, tt.advice, "dengine-node restore")
 			}
-			if diff := cmp.Diff(files, readFiles(t, cfg.DataDir)); diff != "" {
+			if diff := cmp.Diff(tt.files, readFiles(t, cfg.DataDir)); diff != "" {
 				t.Errorf("data directory was modified (-want +got):\n%s", diff)
 			}
 		})

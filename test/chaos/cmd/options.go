@@ -20,7 +20,6 @@ type options struct {
 	level       string
 	staleness   time.Duration
 	nodes       int
-	store       string
 	jobs        int
 	evidenceDir string
 	summaryFile string
@@ -45,7 +44,6 @@ func parseOptions(args []string, stderr io.Writer) (o options, err error) {
 		"max_staleness of eventual reads; "+
 			"0: reads accept any age, but are checked as linearizable, so that rounds fail")
 	f.IntVar(&o.nodes, "nodes", 0, "number of nodes of a cluster, 3 or 5; 0: alternate between both")
-	f.StringVar(&o.store, "store", "", "log store, bolt or wal; empty: alternate between both")
 	f.IntVar(&o.jobs, "jobs", 1, "number of rounds that run at the same time")
 	f.StringVar(&o.evidenceDir, "evidence", "",
 		"directory for the evidence of failed rounds; empty: the system's directory for temporary files")
@@ -69,8 +67,6 @@ func (o options) validate() error {
 		return fmt.Errorf("--staleness %v applies only to eventual reads: add --level eventual", o.staleness)
 	case o.nodes != 0 && o.nodes != 3 && o.nodes != 5:
 		return fmt.Errorf("--nodes %d: want 3 or 5", o.nodes)
-	case o.store != "" && o.store != "bolt" && o.store != "wal":
-		return fmt.Errorf("--store %q: want bolt or wal", o.store)
 	case o.resume && o.resultsFile == "":
 		return fmt.Errorf("--resume needs the file with finished rounds: add --results")
 	}
@@ -90,7 +86,7 @@ func usage(f *flag.FlagSet) {
 func (o options) command() string {
 	out := fmt.Sprintf("make chaos ROUNDS=%d SECONDS=%d SEED=%d", o.rounds, o.seconds, o.seed)
 	for _, f := range []struct{ name, value string }{
-		{"FAULTS", o.faults}, {"LEVEL", o.level}, {"STORE", o.store},
+		{"FAULTS", o.faults}, {"LEVEL", o.level},
 		{"NODES", formatUnlessDefault(o.nodes, 0)}, {"JOBS", formatUnlessDefault(o.jobs, 1)},
 	} {
 		if f.value != "" {

@@ -24,14 +24,11 @@ func levels(o options) []workload.Consistency {
 	}
 }
 
-// settings returns every combination of read consistency, log store and cluster size that o allows.
+// settings returns every combination of read consistency and cluster size that o allows.
 func settings(o options) ([]chaos.Setup, error) {
-	sizes, stores := []int{3, 5}, []string{"bolt", "wal"}
+	sizes := []int{3, 5}
 	if o.nodes != 0 {
 		sizes = []int{o.nodes}
-	}
-	if o.store != "" {
-		stores = []string{o.store}
 	}
 
 	var out []chaos.Setup
@@ -39,13 +36,11 @@ func settings(o options) ([]chaos.Setup, error) {
 		if err := p.Validate(); err != nil {
 			return nil, err
 		}
-		for _, store := range stores {
-			for _, nodes := range sizes {
-				out = append(out, chaos.Setup{
-					Reads: p, Nodes: nodes, Store: store, Duration: time.Duration(o.seconds) * time.Second,
-					Load: workload.DefaultProfile(), EvidenceDir: o.evidenceDir,
-				})
-			}
+		for _, nodes := range sizes {
+			out = append(out, chaos.Setup{
+				Reads: p, Nodes: nodes, Duration: time.Duration(o.seconds) * time.Second,
+				Load: workload.DefaultProfile(), EvidenceDir: o.evidenceDir,
+			})
 		}
 	}
 	return out, nil

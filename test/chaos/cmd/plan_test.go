@@ -20,27 +20,27 @@ func TestFlagsDetermineWhichRoundsRun(t *testing.T) {
 	}{
 		{
 			"single fault",
-			"--level lease --nodes 3 --store wal --faults pause --seed 7",
-			[]string{"lease/wal/3/pause/7"},
+			"--level lease --nodes 3 --faults pause --seed 7",
+			[]string{"lease/3/pause/7"},
 		},
 		{
 			"pair of faults",
-			"--level eventual --staleness 1s --nodes 5 --store bolt --faults kill+slow --seed 1",
-			[]string{"eventual, 1s/bolt/5/kill+slow/1"},
+			"--level eventual --staleness 1s --nodes 5 --faults kill+slow --seed 1",
+			[]string{"eventual, 1s/5/kill+slow/1"},
 		},
 		{
 			"more rounds than faults",
-			"--level linearizable --nodes 3 --store bolt --faults pause,kill,slow+kill --rounds 4 --seed 4",
+			"--level linearizable --nodes 3 --faults pause,kill,slow+kill --rounds 4 --seed 4",
 			[]string{
-				"linearizable/bolt/3/pause/4", "linearizable/bolt/3/kill/5",
-				"linearizable/bolt/3/kill+slow/6", "linearizable/bolt/3/pause/7",
+				"linearizable/3/pause/4", "linearizable/3/kill/5",
+				"linearizable/3/kill+slow/6", "linearizable/3/pause/7",
 			},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var got []string
 			for _, s := range mustPlan(t, tt.args) {
-				got = append(got, fmt.Sprintf("%s/%s/%d/%s/%d", s.Reads, s.Store, s.Nodes, nemesis.Names(s.Faults), s.Seed))
+				got = append(got, fmt.Sprintf("%s/%d/%s/%d", s.Reads, s.Nodes, nemesis.Names(s.Faults), s.Seed))
 			}
 
 			if diff := cmp.Diff(tt.want, got); diff != "" {
@@ -75,7 +75,7 @@ func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 		} else {
 			pairs[name]++
 		}
-		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
+		settings[fmt.Sprint(s.Reads, s.Nodes)]++
 	}
 
 	if got, want := len(singles), len(nemesis.Faults()); got != want {
@@ -84,8 +84,8 @@ func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 	if len(pairs) < 20 {
 		t.Errorf("plan has %d fault pairs, want at least 20: %v", len(pairs), pairs)
 	}
-	if len(settings) != 8 {
-		t.Errorf("plan has %d combinations of settings, want 8: %v", len(settings), settings)
+	if len(settings) != 4 {
+		t.Errorf("plan has %d combinations of settings, want 4: %v", len(settings), settings)
 	}
 	for what, counts := range map[string]map[string]int{"fault": singles, "setting": settings} {
 		for name, n := range counts {
@@ -109,10 +109,10 @@ func TestLongChaosRunCoversAllFaultsAndSettings(t *testing.T) {
 }
 
 // With "--faults members", each membership fault runs on its own and every pair includes one.
-// Twenty rounds are spread evenly over the log stores and cluster sizes.
+// Twenty rounds are spread evenly over the cluster sizes.
 func TestChaosRunCanChangeMembershipInEveryRound(t *testing.T) {
 	t.Parallel()
-	singles, settings := map[string]int{}, map[string]int{}
+	singles, sizes := map[string]int{}, map[int]int{}
 	for _, s := range mustPlan(t, "--faults members --rounds 20 --level linearizable --seed 1") {
 		if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.ChangesMembers }) {
 			t.Errorf("round %s has no membership fault", nemesis.Names(s.Faults))
@@ -120,7 +120,7 @@ func TestChaosRunCanChangeMembershipInEveryRound(t *testing.T) {
 		if len(s.Faults) == 1 {
 			singles[s.Faults[0].Name]++
 		}
-		settings[fmt.Sprint(s.Store, s.Nodes)]++
+		sizes[s.Nodes]++
 	}
 
 	if got, want := len(singles), len(mustPlan(t, "--faults members")); got != want {
@@ -129,11 +129,8 @@ func TestChaosRunCanChangeMembershipInEveryRound(t *testing.T) {
 	if len(singles) < 7 {
 		t.Errorf("plan has %d membership faults, want at least 7: %v", len(singles), singles)
 	}
-	if len(settings) != 4 {
-		t.Errorf("plan has %d combinations of settings, want 4: %v", len(settings), settings)
-	}
-	if got := settings["wal5"]; got != 5 {
-		t.Errorf("%d rounds use five nodes and the wal log store, want 5", got)
+	if diff := cmp.Diff(map[int]int{3: 10, 5: 10}, sizes); diff != "" {
+		t.Errorf("rounds by cluster size mismatch (-want +got):\n%s", diff)
 	}
 }
 
@@ -143,7 +140,7 @@ func TestPrintedCommandReproducesChaosRound(t *testing.T) {
 	setups := mustPlan(t, "--level eventual --staleness 250ms --faults two-way,one-way --rounds 4 --seconds 9 --seed 5")
 	setups = append(setups, mustPlan(t, "--rounds 70 --seed 99")...)
 	flags := strings.NewReplacer("make chaos ", "", "ROUNDS=", "--rounds=", "LEVEL=", "--level=", "FAULTS=", "--faults=",
-		"SECONDS=", "--seconds=", "SEED=", "--seed=", "STALENESS=", "--staleness=", "NODES=", "--nodes=", "STORE=", "--store=")
+		"SECONDS=", "--seconds=", "SEED=", "--seed=", "STALENESS=", "--staleness=", "NODES=", "--nodes=")
 
 	for _, s := range setups {
 		same := mustPlan(t, flags.Replace(s.Command()))
@@ -171,8 +168,8 @@ func TestChaosSummaryShowsOptionsUsed(t *testing.T) {
 		{"mostly defaults", "--rounds 200 --seed 1 --jobs 2", "make chaos ROUNDS=200 SECONDS=60 SEED=1 JOBS=2"},
 		{
 			"explicit settings",
-			"--seed 3 --faults kill,kill+slow --level eventual --staleness 1s --nodes 5 --store wal --seconds 5",
-			"make chaos ROUNDS=0 SECONDS=5 SEED=3 FAULTS=kill,kill+slow LEVEL=eventual STORE=wal NODES=5 STALENESS=1s",
+			"--seed 3 --faults kill,kill+slow --level eventual --staleness 1s --nodes 5 --seconds 5",
+			"make chaos ROUNDS=0 SECONDS=5 SEED=3 FAULTS=kill,kill+slow LEVEL=eventual NODES=5 STALENESS=1s",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -195,7 +192,6 @@ func TestInvalidFlagsAreRejected(t *testing.T) {
 		"--faults kill+kill":               "two different ones",
 		"--faults kill+slow+pause":         "or two different ones",
 		"--nodes 4":                        "want 3 or 5",
-		"--store tape":                     "want bolt or wal",
 		"--jobs 0":                         "--jobs 0",
 		"--resume":                         "add --results",
 		"--rounds -1":                      "--rounds -1",

@@ -223,8 +223,8 @@ func copyFile(from, to string) (err error) {
 // snapshots, only the newest is included.
 func filesOfKind(dir, kind string) ([]string, error) {
 	patterns := map[string][]string{
-		"log":      {"raft.db", "wal/*.wal", "log.end"},
-		"vote":     {"votes", "wal/meta.json"},
+		"log":      {"raft.db", "log.end"},
+		"vote":     {"votes"},
 		"snapshot": {"snapshots/*/state.bin", "snapshots/*/meta.json"},
 		"identity": {"node.json", "starts.json"},
 	}[kind]

@@ -55,7 +55,7 @@ func TestInjectedCorruptionTruncatesFileOrFlipsBit(t *testing.T) {
 	padded := append(bytes.Clone(data), make([]byte, 1<<16)...)
 
 	for kind, name := range map[string]string{
-		"log": "wal/1.wal", "vote": "votes", "snapshot": "snapshots/2-9/state.bin", "identity": "node.json",
+		"log": "raft.db", "vote": "votes", "snapshot": "snapshots/2-9/state.bin", "identity": "node.json",
 	} {
 		truncated, flipped := 0, 0
 		for n := range uint64(40) {

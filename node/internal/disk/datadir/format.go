@@ -11,32 +11,40 @@ import (
 // development builds.
 const identityFormat = 5
 
+// logStore identifies raft-boltdb in the identity file. Development builds could also write "wal",
+// for raft-wal.
+const logStore = "bolt"
+
 // checkFormat returns an error with instructions if the data directory is in an unsupported format.
 // It does not modify the directory, so the build that created it can still use it.
 func checkFormat(dir string) error {
 	// After an interrupted restore, the only identity file may be in the successor subdirectory.
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
-		switch format := readFormat(dir, file); {
-		case format > identityFormat:
+		switch id := peekIdentity(dir, file); {
+		case id.Format > identityFormat:
 			return fmt.Errorf("data directory %s is in format %d, but this version reads format %d; install the newer version",
-				dir, format, identityFormat)
-		case format > 0 && format < identityFormat:
+				dir, id.Format, identityFormat)
+		case id.Format > 0 && id.Format < identityFormat:
 			return fmt.Errorf("data directory %s was written by a development build and has been left unchanged; to keep its data, "+
 				`start the cluster with that build and run its "dengine-node backup --format json --out FILE", `+
+				`then move all data directories aside and run "dengine-node restore FILE" with this version`, dir)
+		case id.LogStore == "wal":
+			return fmt.Errorf("data directory %s stores its log in raft-wal, which this version cannot read, and has been left unchanged; "+
+				`to keep its data, start the cluster with the build that wrote it and run its "dengine-node backup --out FILE", `+
 				`then move all data directories aside and run "dengine-node restore FILE" with this version`, dir)
 		}
 	}
 	return nil
 }
 
-// readFormat returns the format version from an identity file, or zero if the file is missing or
-// damaged. Reporting the damage is left to Identify.
-func readFormat(dir, file string) int {
+// peekIdentity returns the contents of an identity file, or the zero Identity if the file is missing
+// or damaged. Reporting the damage is left to Identify.
+func peekIdentity(dir, file string) Identity {
 	path := filepath.Join(dir, file)
 	var id Identity
 	if ReadJSON(dir, path, &id) != nil { // format 1 had no checksum
 		raw, _ := os.ReadFile(path)
 		_ = json.Unmarshal(raw, &id)
 	}
-	return id.Format
+	return id
 }

@@ -23,8 +23,8 @@ import (
 // be lost.
 
 // Files are checked every watchInterval. A missing file is only reported if it is still missing
-// after recheckDelay, because the log's segment list is briefly out of step with the directory
-// while a segment is being created or deleted.
+// after recheckDelay, because a snapshot can be replaced between listing the files and checking
+// them.
 const (
 	watchInterval = time.Second
 	recheckDelay  = 100 * time.Millisecond

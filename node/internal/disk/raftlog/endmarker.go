@@ -17,8 +17,7 @@ const endFileName = "log.end"
 
 // An endMarker is a file that records the index and term of the last entry written to the log. It
 // is compared with the log at startup to detect truncation. The log alone is not enough for this,
-// because raft-wal mistakes a damaged final write for a torn one and bbolt falls back to an earlier
-// state.
+// because a file that has lost its last transactions is still a valid bbolt file.
 //
 // The marker is overwritten in place after each append has reached the disk. It is not synced, so
 // this only costs a copy into the page cache, which is enough to survive the process being killed.

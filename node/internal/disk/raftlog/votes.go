@@ -31,8 +31,8 @@ const (
 // which that vote was cast.
 //
 // The file is overwritten in place with one write and one fdatasync, whereas bbolt's stable store
-// needs two fdatasyncs and raft-wal's replaces a file. This matters because an election performs
-// four of these writes in sequence while clients are waiting.
+// needs two fdatasyncs. This matters because an election performs four of these writes in sequence
+// while clients are waiting.
 //
 // raft stores a vote in two steps: first the term, then the candidate. A crash in between would
 // make it look as if the node had voted for its previous candidate in the new term, and it would

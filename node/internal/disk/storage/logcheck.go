@@ -60,9 +60,7 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 		s.track(l)
 	}
 
-	// If a segment was truncated, the last index can be lower than the first. raft reads the last
-	// entry even if the snapshot covers it.
-	if max(last, snapshotIndex) < endIndex || last < first {
+	if max(last, snapshotIndex) < endIndex {
 		return datadir.Damaged(dir, s.files.Path,
 			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
 	}

@@ -105,7 +105,7 @@ func TestOnlyValidRaftMessagesAreAccepted(t *testing.T) {
 		{"new leader overwrites a committed entry", "entry 6 is committed here with term 5", &appendReq{
 			RPCHeader: c, Term: 9, PrevLogEntry: 5, PrevLogTerm: 5, Entries: []*raft.Log{entry(6, 8, "k")},
 		}},
-		{"oversized entry", "limit is", appendAtEnd(&raft.Log{Index: 9, Term: 5, Data: make([]byte, 64<<20)})},
+		{"oversized entry", "limit is", appendAtEnd(&raft.Log{Index: 9, Term: 5, Data: make([]byte, 64<<20+1)})},
 		{"obsolete entry type", "unknown entry type", appendAtEnd(&raft.Log{Index: 9, Term: 5, Type: raft.LogAddPeerDeprecated})},
 		{"command from a newer version", "entry format 200", appendAtEnd(&raft.Log{Index: 9, Term: 5, Data: []byte{200}})},
 		{"snapshot from a future term", "a leader in term 5 cannot", &snapshot{
