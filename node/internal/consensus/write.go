@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/batch"
 	"github.com/dengine/dengine/node/internal/consensus/internal/forward"
 	"github.com/dengine/dengine/node/internal/kv"
@@ -37,13 +38,41 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 	if err := g.Check(Writable); err != nil {
 		return kv.Result{}, NotApplied(err)
 	}
-	c := g.running.Load()
 
-	// On a follower with a slow disk, we queue behind other appends twice: once for the write and
-	// once for its commit.
-	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout+2*c.store.Disk.Slowness())
+	ctx, cancel := g.withWriteTimeout(ctx)
 	defer cancel()
-	return c.forwarder.Commit(ctx, cmd, token)
+	return g.running.Load().forwarder.Commit(ctx, cmd, token)
+}
+
+// maxWriteTimeouts limits how long a write can wait while the log is advancing, as a multiple of
+// Config.WriteTimeout.
+const maxWriteTimeouts = 3
+
+// withWriteTimeout returns a context that is cancelled with cause context.DeadlineExceeded when a
+// write should give up. It must only be called while raft is running.
+//
+// A write waits for Config.WriteTimeout, and for longer if that is not a sign of failure. On a node
+// with a slow disk, it queues behind other appends twice: once for the write and once for its
+// commit. Another member's slow disk only shows in how slowly the log advances, so the timeout also
+// restarts whenever this node applies an entry.
+func (g *Group) withWriteTimeout(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+	limit := clock.Now().Add(maxWriteTimeouts * g.cfg.WriteTimeout)
+	timeout := g.cfg.WriteTimeout + 2*g.running.Load().store.Disk.Slowness()
+
+	timer := time.AfterFunc(timeout, func() {
+		for {
+			remaining := min(time.Until(limit), timeout-time.Since(g.fsm.AppliedAt()))
+			if remaining <= 0 || !clock.Sleep(ctx, remaining) {
+				cancel(context.DeadlineExceeded)
+				return
+			}
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel(nil)
+	}
 }
 
 // WithRetryCheck returns a context that makes Commit call check each time it has waited for a
@@ -55,7 +84,11 @@ func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 
 // CommitAsLeader executes a non-write command. It fails if this node is not the leader.
 func (g *Group) CommitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout)
+	if err := g.Check(Leading); err != nil {
+		return kv.Result{}, NotApplied(err)
+	}
+
+	ctx, cancel := g.withWriteTimeout(ctx)
 	defer cancel()
 	return g.proposeOne(ctx, cmd)
 }
@@ -119,16 +152,16 @@ func (b *Batch) Add(cmd *kv.Command) error {
 // Len returns the number of commands in the batch.
 func (b *Batch) Len() int { return b.commands.Len() }
 
-// Commit waits up to Config.WriteTimeout for a majority to persist the commands and for this node
-// to apply them, and returns one result per command. An error applies to the whole batch and wraps
-// either ErrNotApplied (for example, if Check(Leading) fails) or ErrOutcomeUnknown. Commit leaves
-// the batch empty and ready for reuse.
+// Commit waits for a majority to persist the commands and for this node to apply them, subject to
+// Config.WriteTimeout, and returns one result per command. An error applies to the whole batch and
+// wraps either ErrNotApplied (for example, if Check(Leading) fails) or ErrOutcomeUnknown. Commit
+// leaves the batch empty and ready for reuse.
 func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
 	defer b.commands.Reset()
 	if err := b.group.Check(Leading); err != nil {
 		return nil, NotApplied(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.group.cfg.WriteTimeout)
+	ctx, cancel := b.group.withWriteTimeout(ctx)
 	defer cancel()
 	return b.group.running.Load().proposer.ProposeAll(ctx, &b.commands)
 }

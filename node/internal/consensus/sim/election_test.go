@@ -376,7 +376,7 @@ func TestSlowVoterWinsIfNoOtherCanReachMajority(t *testing.T) {
 			spokes := c.rankedFollowers()[:2]
 			c.setDiskLatency(fsync, c.rankedFollowers()[2])
 			c.put(c.leader(), "a", nil) // let the hub notice that its disk is slow
-			time.Sleep(fsync)
+			time.Sleep(2 * fsync)
 			c.settle(heartbeatTimeout)
 
 			term := c.term()

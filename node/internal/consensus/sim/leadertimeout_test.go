@@ -129,7 +129,7 @@ func TestLeasesDoNotOverlapWhileFailoverTimeoutChanges(t *testing.T) {
 
 		run(t, fmt.Sprint("shrinks/after=", after), options{net: lan}, func(c *cluster) {
 			leader := c.leader()
-			c.setDiskLatency(600*ms, leader) // the timeout is only raised while the write is in progress
+			c.setAppendLatency(600*ms, leader) // the timeout is only raised while the write is in progress
 			c.put(leader, "k", nil)
 			// The heartbeat sent 240 ms into the write announces 720 ms, and the next isn't due
 			// until the write completes.
@@ -186,7 +186,7 @@ func TestSlowButStableClusterKeepsItsLeader(t *testing.T) {
 		"rtt=150ms":         {150 * ms, nil},
 		"rtt=250ms":         {250 * ms, nil},
 		"rtt=400ms":         {400 * ms, nil},
-		"fsync=600ms":       {0, func(c *cluster) { c.setDiskLatency(600*ms, c.running()...) }},
+		"append=600ms":      {0, func(c *cluster) { c.setAppendLatency(600*ms, c.running()...) }},
 		"a follower dies":   {0, func(c *cluster) { c.killHost(c.followers()[0]) }},
 		"connections reset": {0, func(c *cluster) { c.reset(c.leader()) }},
 	} {

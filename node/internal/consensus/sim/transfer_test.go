@@ -151,7 +151,7 @@ func TestBusyLeaderFindsSuccessorAmongSlowFollowers(t *testing.T) {
 	for busy := 2 * time.Second; busy < 2600*ms; busy += 200 * ms {
 		run(t, fmt.Sprint("busy=", busy), options{net: lan}, func(c *cluster) {
 			leader := c.leader()
-			c.setDiskLatency(600*ms, c.followers()...)
+			c.setAppendLatency(600*ms, c.followers()...)
 			ctx, cancel := context.WithCancel(context.Background())
 			written := inBackground(func() (err error) {
 				for n := c.node(leader); err == nil; {
@@ -177,12 +177,12 @@ func TestBusyLeaderFindsSuccessorAmongSlowFollowers(t *testing.T) {
 func TestLeadershipTransferWaitsForSlowWrite(t *testing.T) {
 	t.Parallel()
 	longDiskTimeout := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
-	for fsync, elections := range map[time.Duration]uint64{1500 * ms: 1, 2200 * ms: 0} { // raft gives up after 2 s
-		run(t, fmt.Sprint("fsync=", fsync), options{net: lan, tune: longDiskTimeout}, func(c *cluster) {
+	for latency, elections := range map[time.Duration]uint64{1500 * ms: 1, 2200 * ms: 0} { // raft gives up after 2 s
+		run(t, fmt.Sprint("append=", latency), options{net: lan, tune: longDiskTimeout}, func(c *cluster) {
 			leader := c.node(c.leader())
 			target := c.followers()[0]
 			term := c.term()
-			c.setDiskLatency(fsync, c.leader())
+			c.setAppendLatency(latency, c.leader())
 			written := inBackground(func() error {
 				_, err := leader.Do(context.Background(), engine.Write{Key: []byte("a")})
 				return err
@@ -212,10 +212,10 @@ func TestTwoFailedLeadershipTransfersDoNotBlockWrites(t *testing.T) {
 		leader := c.leader()
 		term := c.term()
 		target := nodeName(c.followers()[0])
-		c.setDiskLatency(3*time.Second, leader)
+		c.setAppendLatency(3*time.Second, leader)
 		written := c.writeInBackground(leader)
 		time.Sleep(10 * ms)
-		c.setDiskLatency(0, leader) // only the in-flight write is slow
+		c.setAppendLatency(0, leader) // only the in-flight write is slow
 
 		transfer := func() error { return c.node(leader).Group.TransferLeadership(context.Background(), target) }
 		for _, result := range []<-chan error{inBackground(transfer), inBackground(transfer)} {

@@ -137,3 +137,10 @@ func (s *State) View() *kv.View {
 	defer s.mu.Unlock()
 	return s.machine.View()
 }
+
+// AppliedAt returns when the last command entry was applied, or the zero time if none has been.
+func (s *State) AppliedAt() time.Time {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.appliedAt
+}
