@@ -1,9 +1,11 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"math"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -156,6 +158,19 @@ func (s *Store) AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEn
 		return s.queue.await(req.Entries[n-1].Index, cancel)
 	}
 	return nil
+}
+
+// AwaitWrites blocks until all queued entries are on the local disk, a write fails or the timeout
+// expires.
+func (s *Store) AwaitWrites(timeout time.Duration) {
+	_, last := s.queue.bounds()
+	if last == 0 {
+		return
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	_ = s.queue.await(last, ctx.Done()) // a failed write stops the node by itself
 }
 
 // FirstIndex implements raft.LogStore.

@@ -20,9 +20,13 @@ import (
 
 const (
 	// maxEntriesInFlight limits the number of log entries in flight. Additional proposals are
-	// queued and batched into the next entry. With only a few clients, proposals never have to
-	// wait.
+	// queued and batched into the next entry.
 	maxEntriesInFlight = 4
+	// maxDiskWait is how long an entry that has room for more commands waits for the leader's disk to
+	// finish the previous append. It could not be written any sooner, and followers sync each entry
+	// separately, so one larger entry commits faster than several small ones. The limit keeps a
+	// stalled disk from holding proposals that raft would otherwise reject.
+	maxDiskWait = 20 * time.Millisecond
 	// slowCommit is the commit latency at which the Proposer falls back to one entry in flight,
 	// unless the entries are full. Followers sync each append separately, so on a slow disk a write
 	// would have to wait for every entry ahead of it.
@@ -94,6 +98,9 @@ type Proposer struct {
 type Config struct {
 	// MustHoldWrites reports whether appends must be paused for now. It is supplied by the store.
 	MustHoldWrites func() bool
+	// AwaitWrites blocks until earlier entries are on this node's disk, or for at most the given time.
+	// It is supplied by the store.
+	AwaitWrites func(timeout time.Duration)
 	// CheckFormat returns an error if the state has not been upgraded to format yet, in which case
 	// some members may be unable to decode the operations it introduced. It is supplied by
 	// reconfig.Reconfigurer.
@@ -255,6 +262,10 @@ func (p *Proposer) run() {
 		if len(batch) == 0 {
 			return
 		}
+		if overflow == nil {
+			p.cfg.AwaitWrites(maxDiskWait)
+			batch, overflow = p.gather(batch)
+		}
 
 		if err := p.awaitSpace(); err != nil {
 			<-p.slots
@@ -302,8 +313,12 @@ func (p *Proposer) gather(batch []*proposal) ([]*proposal, *proposal) {
 		}
 	}
 
-	weight := batch[0].weight
-	count := batch[0].count
+	weight, count := 0, 0
+	for _, pr := range batch {
+		weight += pr.weight
+		count += pr.count
+	}
+
 	for count < MaxEntryCommands {
 		select {
 		case pr := <-p.queue:
