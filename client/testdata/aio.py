@@ -218,6 +218,7 @@ class ClientTest(unittest.TestCase):
 
         self.assertEqual({type(error) for error in errors}, {dengine.OutcomeUnknown, dengine.Unavailable})
         self.assertLess(sum(isinstance(error, dengine.OutcomeUnknown) for error in errors), 1000)
+        self.assertTrue(any("was not sent" in str(error) for error in errors))
 
     @async_test
     async def test_cancelling_during_write_leaves_no_key(self):
@@ -278,14 +279,17 @@ class ClientTest(unittest.TestCase):
 
     def test_process_exits_while_task_holds_lock(self):
         program = f"""if True:
-            import asyncio, dengine.aio
+            import asyncio, threading, dengine.aio
             async def hold():
                 async with dengine.aio.Client({URL!r}).lock({self.key!r}):
                     loop.stop()
                     await asyncio.sleep({HOUR})
             loop = asyncio.new_event_loop()
             task = loop.create_task(hold())
-            loop.run_forever()"""
+            loop.run_forever()
+            for thread in threading.enumerate():  # so that a release would need a new thread
+                if thread.name == "dengine call":
+                    thread.join()"""
         subprocess.run([sys.executable, "-BSc", program], check=True, timeout=TIMEOUT, capture_output=True)
 
 
