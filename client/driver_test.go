@@ -27,11 +27,21 @@ type driver func(command string) string
 // A driverFactory starts a client that is shut down when the test finishes.
 type driverFactory func(*testing.T, client.Config) driver
 
+// pythonPath returns the path of the interpreter that python3 runs. A wrapper such as pyenv's starts
+// dozens of processes each time, which takes seconds in a sandbox.
+var pythonPath = sync.OnceValue(func() string {
+	out, err := exec.Command("python3", "-c", "import sys; print(sys.executable)").Output()
+	if err != nil {
+		return "python3" // the test that starts it will report the error
+	}
+	return strings.TrimSpace(string(out))
+})
+
 func newPythonDriver(t *testing.T, cfg client.Config) driver {
 	t.Helper()
 
 	// -B keeps bytecode files out of the checkout, and -S hides everything but the standard library.
-	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-S", "-W", "error", "testdata/driver.py",
+	cmd := exec.CommandContext(t.Context(), pythonPath(), "-B", "-S", "-W", "error", "testdata/driver.py",
 		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()), string(cfg.Consistency))
 	cmd.Env = append(harness.CleanEnv(t.TempDir()), "PYTHONPATH=python")
 	cmd.Stderr = t.Output()
