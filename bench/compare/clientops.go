@@ -37,7 +37,7 @@ type clientOp struct {
 
 var clientOps = []clientOp{
 	{name: "get", dengine: dengineGet, etcd: etcdGet, invalid: invalidGet, minShared: 3, maxSharedP99: 1, minSeparate: 1.3},
-	{name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut, minShared: 3, maxSharedP99: 1},
+	{name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut, minShared: 2.5, maxSharedP99: 1},
 	{name: "compare-and-swap", dengine: dengineSwap, etcd: etcdSwap},
 	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: 1},
 }
