@@ -159,7 +159,7 @@ func TestSampleConfigsProduceWorkingCluster(t *testing.T) {
 
 	harness.Eventually(t, "a node to accept a write", func() error {
 		var last harness.Response
-		for _, p := range c.Nodes { // only the leader will accept it
+		for _, p := range c.Nodes { // any node will do, since followers forward writes
 			if last = c.Do(http.MethodPut, "http://"+p.HTTP+"/kv/username", "alice"); last.Status == http.StatusOK {
 				return nil
 			}

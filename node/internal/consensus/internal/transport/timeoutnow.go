@@ -11,9 +11,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raft v1.7.3 calls an election on any TimeoutNow, regardless of its state, and the other nodes
-// then vote even if they have a live leader. We therefore only accept a TimeoutNow in the term in
-// which it was sent.
+// raft v1.7.3 does not check who sent a TimeoutNow, or when. Unless it is already a candidate, it
+// calls an election, and the other nodes then vote even if they have a live leader. We therefore
+// only accept a TimeoutNow from the leader, and only in the term in which it was sent.
 
 const (
 	// attemptTimeout limits how long we hold stateMu while waiting for raft to accept a message.
