@@ -104,6 +104,7 @@ type Metric string
 const (
 	PerSecond Metric = "requests/s"
 	P99       Metric = "p99 ms"
+	P999      Metric = "p99.9 ms"
 	Max       Metric = "max ms"
 	KeyBytes  Metric = "memory B/key"
 	PerCPU    Metric = "requests/CPU s" // includes both load generator and server CPU time
@@ -122,6 +123,8 @@ func (s Sample) get(m Metric) float64 {
 		return s.PerSecond
 	case P99:
 		return s.P99
+	case P999:
+		return s.P999
 	case Max:
 		return s.Max
 	case KeyBytes:

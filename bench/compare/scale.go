@@ -173,21 +173,23 @@ func (s *scaleCluster) restart(p *harness.Process) benchmark.Sample {
 // million keys.
 func scaleTargets(sizes []int) (out []benchmark.Target) {
 	for _, n := range sizes {
-		add := func(name string, metric benchmark.Metric, atMost float64) {
+		add := func(name, label string, metric benchmark.Metric, atMost float64) {
 			if n != 1_000_000 {
 				atMost = 0
 			}
 			k := scaleKey(name, n)
-			out = append(out, benchmark.Target{Name: k.Workload, Subject: k, Metric: metric, AtMost: atMost})
+			out = append(out, benchmark.Target{Name: k.Workload + label, Subject: k, Metric: metric, AtMost: atMost})
 		}
 
-		add(memoryWritten, benchmark.KeyBytes, 150)
-		add(memoryRestored, benchmark.KeyBytes, 150)
-		add(writesAlone, benchmark.Max, 0)
-		add(writesDuringSnapshots, benchmark.Max, 50)
-		add(snapshotDuration, benchmark.Max, 0)
-		add(restartLog, benchmark.Max, 5000)
-		add(restartSnapshot, benchmark.Max, 5000)
+		add(memoryWritten, "", benchmark.KeyBytes, 150)
+		add(memoryRestored, "", benchmark.KeyBytes, 150)
+		add(writesAlone, ": p99.9", benchmark.P999, 0)
+		add(writesAlone, ": slowest", benchmark.Max, 0)
+		add(writesDuringSnapshots, ": p99.9", benchmark.P999, 0)
+		add(writesDuringSnapshots, ": slowest", benchmark.Max, 50)
+		add(snapshotDuration, "", benchmark.Max, 0)
+		add(restartLog, "", benchmark.Max, 5000)
+		add(restartSnapshot, "", benchmark.Max, 5000)
 	}
 	return out
 }
@@ -213,7 +215,7 @@ func (s *scaleCluster) write(done func() bool, limit time.Duration) benchmark.Sa
 	ms := func(d time.Duration) float64 { return d.Seconds() * 1000 }
 	return benchmark.Sample{
 		Requests: total.Writes, PerSecond: float64(total.Writes) / usage.Elapsed.Seconds(),
-		P50: ms(total.P50), P99: ms(total.P99), Max: ms(total.Slowest.Latency),
+		P50: ms(total.P50), P99: ms(total.P99), P999: ms(total.P999), Max: ms(total.Slowest.Latency),
 	}.WithUsage(usage)
 }
 

@@ -13,6 +13,7 @@ type Stats struct {
 	Errors   int
 	Reasons  map[string]int // error counts by reason; with Profile.Path, also response counts by status
 	P50, P99 time.Duration  // for a whole run, the median P50 and the highest P99 across its samples
+	P999     time.Duration  // for a whole run, the highest across its samples
 	Slowest  Request
 
 	// Stall is the longest gap between successful writes or, with Profile.Path, between successful
@@ -49,6 +50,7 @@ func (s *Stats) summarize() {
 	s.Requests = len(s.latencies)
 	s.P50 = quantile(s.latencies, 0.5)
 	s.P99 = quantile(s.latencies, 0.99)
+	s.P999 = quantile(s.latencies, 0.999)
 	s.latencies = nil
 }
 
@@ -63,6 +65,7 @@ func (s *Stats) add(sample Stats) {
 	s.p50s = append(s.p50s, sample.P50)
 	s.P50 = quantile(slices.Sorted(slices.Values(s.p50s)), 0.5)
 	s.P99 = max(s.P99, sample.P99)
+	s.P999 = max(s.P999, sample.P999)
 
 	if sample.Stall > s.Stall {
 		s.Stall = sample.Stall
