@@ -1,6 +1,6 @@
 // Package loadgen simulates clients that read from and write to a cluster, recording latencies and
-// failures. At the end, it verifies that every acknowledged write was applied exactly once. It is
-// used by "dengine-up load" and the failover tests.
+// failures. At the end, it verifies that every acknowledged write was applied exactly once; see
+// Counter. It is used by "dengine-up load" and the failover tests.
 package loadgen
 
 import (

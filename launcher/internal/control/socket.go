@@ -6,14 +6,10 @@
 //
 // Errors have the form {"error":"<code>","message":"<explanation for the user>"}.
 //
-// The socket's path is always in /tmp/dengine-UID. The environment is ignored because commands may
-// come from a different session, such as ssh, cron or sudo. The socket is named
-// DEVICE-INODE.OFFSET-NETWORK.RANDOM.PID, after the data directory's device and inode, the port
-// offset, the network namespace and dengine-up's PID. It can therefore be found from any path to
-// the data directory, even after a move, but not from a copy.
-//
-// On Linux, the socket also has an abstract address with the same name, which works even if the
-// directory has been deleted or cannot be used. Either address is enough.
+// The socket is in /tmp/dengine-UID and is named DEVICE-INODE.OFFSET-NETWORK.RANDOM.PID, after the
+// data directory's device and inode, the port offset, the network namespace, a random number and
+// dengine-up's PID. launcher/DESIGN.md explains how commands find it, and why it also has an abstract
+// address on Linux.
 package control
 
 import (

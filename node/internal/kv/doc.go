@@ -3,8 +3,9 @@
 // entries and snapshots are encoded. See DESIGN.md.
 //
 // The package is deterministic: it never reads a clock, does no I/O and does not depend on raft.
-// The leader records the passage of time in the entries instead. Applying the same entries in the
-// same order produces byte-for-byte identical state on every node, which View.Hash can verify.
+// Timestamps, the leader's decisions and all random IDs come from the log entries instead. Applying
+// the same entries in the same order produces byte-for-byte identical state on every node, which
+// View.Hash can verify.
 //
 // A Machine is not safe for concurrent use. A View is independent of its Machine, and can be read
 // while further entries are applied.

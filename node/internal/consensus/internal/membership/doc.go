@@ -6,7 +6,5 @@
 // proves that no sequence of changes can lose an acknowledged write or elect two leaders in one term.
 // model_test.go tests this with random events.
 //
-// A member is a data directory. Every empty directory gets a random member id, which serves as its
-// Raft server id and is never reused. A name such as n1, which is what operators and settings use, is
-// just an attribute of a member, like its addresses.
+// The comment of package consensus defines member ids and names.
 package membership

@@ -1,7 +1,6 @@
 // Package readindex ensures that a read on any node sees all the writes that its consistency level
-// guarantees. For a linearizable read, the leader confirms its leadership with a majority and returns
-// a log index. The read waits until the local node has applied that index (ReadIndex in Ongaro's
-// thesis, 6.4). Package engine then reads the state.
+// guarantees. It implements ReadIndex (Ongaro's thesis, 6.4); DESIGN.md explains how, and why that is
+// safe.
 //
 // The consistency levels are defined in package engine, which uses a Reader through consensus.Group.
 package readindex

@@ -20,7 +20,7 @@ import (
 )
 
 // Transport wraps raft's network transport with additional checks and limits. See DESIGN.md for the
-// full list and the rationale.
+// rationale.
 type Transport struct {
 	*raft.NetworkTransport // provides the methods that need no extra checks
 
