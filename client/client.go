@@ -41,6 +41,11 @@
 // A write cannot be taken out of a batch that is being sent. If it is cancelled or times out by then,
 // it may still be executed along with the batch, and its error matches [ErrOutcomeUnknown].
 //
+// Calls that cannot be batched, such as GetMany, List and writes of more than 2 KiB, each need their
+// own connection and are retried without a limit on their number. A process that makes hundreds of
+// them per second close to its CPU limit can stay overloaded with TLS handshakes after an outage.
+// Limit how many of them run at once.
+//
 // A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
 // attempt was executed. The write is still executed only once, but if the cluster then stays down, the
 // error may not match [ErrOutcomeUnknown]. Disable such retries; see docs/guides/balancers.md.
