@@ -2,9 +2,11 @@ package lb_test
 
 import (
 	"bufio"
+	"errors"
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,6 +29,12 @@ type takeover struct {
 
 const noAnswer = 0
 
+// streamStarts holds what the old leader sends for some paths before it holds the request.
+var streamStarts = map[string]string{
+	"/events": "HTTP/1.1 200 OK\r\n\r\nhello",
+	"/socket": "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello",
+}
+
 func startTakeover(t *testing.T) *takeover {
 	t.Helper()
 	released := make(chan struct{})
@@ -43,7 +51,12 @@ func startTakeover(t *testing.T) *takeover {
 			ctx.SetStatusCode(code)
 		}}, nil)
 	}
-	oldAddr := rawBackend(t, func(c net.Conn, _ *bufio.Reader) {
+	oldAddr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		req, err := http.ReadRequest(r)
+		if err != nil {
+			return
+		}
+		_, _ = io.WriteString(c, streamStarts[req.URL.Path])
 		s.received.Store(true)
 		<-released
 		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nold")
@@ -136,5 +149,42 @@ func TestWriteCompletesOnLeaderThatSteppedDown(t *testing.T) {
 	s.release()
 	if got := await(t, pending).body; got != "old" {
 		t.Errorf("the write was answered by %q, want the old leader", got)
+	}
+}
+
+// The backend's kernel keeps answering here, as it does if only the process is frozen.
+func TestStreamIsClosedOnlyIfHungLeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	for path := range streamStarts {
+		t.Run(path[1:], func(t *testing.T) {
+			t.Parallel()
+			s := startTakeover(t)
+			conn := dial(t, s.Addr())
+			write(t, conn, "GET "+path+" HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+			r := bufio.NewReader(conn)
+			for line := ""; line != "\r\n"; {
+				var err error
+				if line, err = r.ReadString('\n'); err != nil {
+					t.Fatal(err)
+				}
+			}
+			closesWithin := func(d time.Duration) bool {
+				_ = conn.SetReadDeadline(time.Now().Add(d))
+				_, err := io.Copy(io.Discard, r)
+				return !errors.Is(err, os.ErrDeadlineExceeded)
+			}
+
+			s.oldStatus.Store(noAnswer)
+			s.waitForView(t, 0, "")
+			wantEqual(t, "closed before another backend took over", closesWithin(500*time.Millisecond), false)
+
+			s.oldStatus.Store(http.StatusOK)
+			s.waitForView(t, 1, "old")
+			s.replaceLeader(t, http.StatusServiceUnavailable)
+			wantEqual(t, "closed after the leader stepped down", closesWithin(500*time.Millisecond), false)
+
+			s.oldStatus.Store(noAnswer)
+			wantEqual(t, "closed after the old leader hung", closesWithin(waitTimeout), true)
+		})
 	}
 }

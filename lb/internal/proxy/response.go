@@ -162,7 +162,7 @@ func (x *exchange) reportStreamError(err error) string {
 	switch {
 	case isAnyOf(err, errClientGone, errClientStalled, errUploadFailed):
 		return err.Error()
-	case errors.Is(err, errEvicted):
+	case isAnyOf(err, errEvicted, errStranded):
 		cause = err.Error()
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		cause = "the backend sent nothing for " + x.settings.BackendTimeout.String() + " (--backend-timeout)"

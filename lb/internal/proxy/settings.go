@@ -35,8 +35,8 @@ type Settings struct {
 	// timeout is extended for nodes that have recently been slow.
 	ReadAttemptTimeout time.Duration
 
-	// StrandedTimeout is how long an app request waits before it gives up on a backend that has
-	// stopped answering its checks, provided that another backend has taken over.
+	// StrandedTimeout is how long an app request, a stream or a tunnel waits before it gives up on a
+	// backend that has stopped answering its checks, provided that another backend has taken over.
 	StrandedTimeout time.Duration
 
 	// MuxReadTimeout is how long a read waits on a mux that is not delivering any responses. The
