@@ -54,7 +54,7 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	if replica.isServerError() {
 		return Report{}, NoRoleError(statuses)
 	}
-	follower := Report{Role: RoleFollower, Replica: true, Ready: true, Reason: statuses}
+	follower := Report{Role: RoleFollower, Replica: true, Following: replica.isSuccess(), Ready: true, Reason: statuses}
 
 	// With custom paths, a 503 can mean anything, such as a sealed Vault.
 	if cmp.Or(p.checks.PrimaryPath, PathPrimary) != PathPrimary || p.checks.ReplicaPath != PathReplica {

@@ -150,6 +150,7 @@ func (r *Registry) warnMultipleLeaders() {
 	r.contestedSweeps++
 	if r.contestedSweeps == 3 {
 		r.log.Warn("several backends claim to be the leader: followers must answer the primary path with 503, "+
-			"so check that no catch-all route serves it", zap.String("path", cmp.Or(r.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
+			"so check that no catch-all route serves it and that no former leader has restarted with its old role",
+			zap.String("path", cmp.Or(r.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
 	}
 }
