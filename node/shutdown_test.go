@@ -82,15 +82,17 @@ func TestStuckHandlerDelaysShutdownOnlyByTheLimit(t *testing.T) {
 	n, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.Handle("/quick", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		n.Handle("/stuck", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-			close(entered)
+			entered <- struct{}{}
 			<-t.Context().Done()
 		}))
 	})
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { wantHeader(t, "stuck request", send(t, "POST", url+"/stuck"), "Dengine-Outcome", "unknown") })
-	<-entered
+	for method, code := range map[string]string{"POST": "outcome_unknown", "GET": "shutting_down"} {
+		wg.Go(func() { wantCode(t, "stuck "+method, send(t, method, url+"/stuck"), code) })
+		<-entered
+	}
 
 	wg.Go(func() {
 		start := time.Now()

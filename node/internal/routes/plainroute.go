@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/httpapi"
 )
 
@@ -43,8 +44,11 @@ type responseStart struct {
 	contentLength int                    // total size of a streamed body; negative if unknown
 	closeConn     bool                   // the handler asked to close the connection
 	hijack        chan<- net.Conn        // if set, the connection is hijacked and sent on this channel
-	failed        bool                   // the handler panicked or was abandoned
+	failed        bool                   // the handler panicked
+	abandoned     bool                   // the node has stopped waiting for the handler
 }
+
+var errAbandoned = fmt.Errorf("%w: the node shut down before this route's handler responded", consensus.ErrOutcomeUnknown)
 
 // servePlain handles a request for an ordinary route. It calls leave, possibly more than once, when a
 // shutdown no longer needs to wait for the request.
@@ -84,9 +88,14 @@ func (a *app) servePlain(r httpapi.AppRequest, req *http.Request, leave func()) 
 	}
 
 	resp := start.response.Response(a.node.AppliedIndex())
-	if start.failed {
+	switch {
+	case start.failed:
 		resp = r.API.Reject(errPanic)
 		resp.Outcome = protocol.OutcomeUnknown
+	case start.abandoned && r.IsRead():
+		resp = r.API.Fail(errShuttingDown, false)
+	case start.abandoned:
+		resp = r.API.Fail(errAbandoned, true)
 	}
 	r.Respond(resp)
 	if start.closeConn {
@@ -125,7 +134,7 @@ func (w *streamer) awaitStart(x *httpserver.Exchange) responseStart {
 				_, _ = x.Conn().Write(start.interim) // any error will resurface when we write the final response
 			}
 		case <-w.abandoned: // the shutdown grace period has expired
-			return responseStart{failed: true}
+			return responseStart{abandoned: true}
 		}
 	}
 }
