@@ -177,6 +177,7 @@ func (s *Store) AwaitWrites(timeout time.Duration) {
 func (s *Store) FirstIndex() (uint64, error) {
 	queued, _ := s.queue.bounds() // check the queue first, since entries can move to disk at any time
 	first, err := s.logDisk.FirstIndex()
+	s.stopIfDamaged(err)
 	if first == 0 && err == nil {
 		first = queued
 	}
@@ -187,5 +188,6 @@ func (s *Store) FirstIndex() (uint64, error) {
 func (s *Store) LastIndex() (uint64, error) {
 	_, queued := s.queue.bounds()
 	last, err := s.logDisk.LastIndex()
+	s.stopIfDamaged(err)
 	return max(last, queued), err
 }
