@@ -44,9 +44,9 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 	return g.running.Load().forwarder.Commit(ctx, cmd, token)
 }
 
-// maxWriteTimeouts limits how long a write can wait while the log is advancing, as a multiple of
-// Config.WriteTimeout.
-const maxWriteTimeouts = 3
+// maxWriteExtension is how much longer than Config.WriteTimeout a write can wait while the log is
+// advancing. The total must stay below the 30 s that the balancer waits for a node.
+const maxWriteExtension = 15 * time.Second
 
 // withWriteTimeout returns a context that is cancelled with cause context.DeadlineExceeded when a
 // write should give up. It must only be called while raft is running.
@@ -57,7 +57,7 @@ const maxWriteTimeouts = 3
 // restarts whenever this node applies an entry.
 func (g *Group) withWriteTimeout(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
-	limit := clock.Now().Add(maxWriteTimeouts * g.cfg.WriteTimeout)
+	limit := clock.Now().Add(g.cfg.WriteTimeout + maxWriteExtension)
 	timeout := g.cfg.WriteTimeout + 2*g.running.Load().store.Disk.Slowness()
 
 	timer := time.AfterFunc(timeout, func() {
