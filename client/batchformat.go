@@ -79,6 +79,7 @@ func scanItems(body string, n int) ([]wireItem, bool) {
 			return nil, false
 		}
 		missing := strings.HasPrefix(body, `,"found":false`)
+		w.Queued = strings.HasPrefix(body, `,"found":false,"queued":true`)
 		if !missing && (!field(`,"found":true,"value":`, &w.Value) || !field(`,"etag":`, &w.ETag)) {
 			return nil, false
 		}

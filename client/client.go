@@ -70,6 +70,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -129,6 +130,7 @@ type Client struct {
 	timeout     time.Duration
 	consistency Consistency
 	rotation    rotation
+	lastStreak  atomic.Pointer[streak] // set by Lock.Release
 
 	// The batchers are nil with a custom transport, which may depend on each call's context.
 	reads, writes *batcher

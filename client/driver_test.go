@@ -148,6 +148,8 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 		err = concurrently(func() error { return onlyErr(d.db.Wait(ctx, key, 0)) })
 	case "count-together":
 		err = concurrently(func() error { return d.countUnderLock(ctx, key) })
+	case "relock-until":
+		err = d.relockUntil(ctx, key, parseSeconds(value))
 	case "end-watch-after":
 		time.AfterFunc(parseSeconds(key), d.stopWatch)
 
@@ -257,6 +259,28 @@ func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
 		}
 	}
 	return nil
+}
+
+// relockHoldTime is how long the relock-until command holds the lock each time.
+const relockHoldTime = 150 * time.Millisecond
+
+// relockUntil keeps reacquiring a lock until the key of the same name exists.
+func (d *goDriver) relockUntil(ctx context.Context, name string, wait time.Duration) error {
+	for {
+		lock, err := d.acquireLock(ctx, name, time.Hour, wait)
+		if errors.Is(err, client.ErrLockHeld) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		time.Sleep(relockHoldTime)
+		items, err := d.db.GetMany(ctx, name)
+		if err := errors.Join(err, lock.Release()); err != nil || len(items) > 0 {
+			return err
+		}
+	}
 }
 
 func (d *goDriver) acquireLock(ctx context.Context, name string, ttl, wait time.Duration) (*client.Lock, error) {

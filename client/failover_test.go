@@ -22,7 +22,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-var leaderFaults = flag.Int("faults", 2, "number of leader kills and pauses during batched calls")
+var leaderFaults = flag.Int("faults", 2, "number of leader kills and pauses in each test of them")
 
 // TestSharedClientSurvivesLeaderFaults kills and pauses leaders while 32 goroutines share a client.
 // It repeats each fault without batching, and logs the stalls of both for comparison.

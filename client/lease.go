@@ -30,6 +30,8 @@ type lease struct {
 	etag      uint64                    // returned by the last acknowledged put
 	inDoubt   bool                      // a later put may have changed the ETag
 	renewedAt atomic.Pointer[time.Time] // when the last acknowledged put or renewal was first sent
+
+	streakStart time.Time // set if this lock continues the client's last streak
 }
 
 func (c *Client) newLease(key, value string, ttl time.Duration) (*lease, error) {
@@ -50,9 +52,14 @@ func (l *lease) newRequest(deadline time.Time) request {
 	return request{deadline: deadline, progressLimitCap: min(l.ttl/6, maxProgressLimit)}
 }
 
-// get reads the key. The item's ETag is 0 if the key does not exist.
-func (l *lease) get(ctx context.Context, deadline time.Time) (Item, error) {
-	return l.client.get(ctx, l.newRequest(deadline), Linearizable, l.key)
+// get reads the key. If it does not exist, the item's ETag is 0 and queued reports whether other
+// clients are waiting to create it.
+func (l *lease) get(ctx context.Context, deadline time.Time) (it Item, queued bool, err error) {
+	items, err := l.client.read(ctx, l.newRequest(deadline), Linearizable, l.key)
+	if err != nil {
+		return Item{}, false, err
+	}
+	return items[0].item(), items[0].Queued, nil
 }
 
 // firstWriteDeadline returns the deadline for the write that acquires the key. It is capped at half
@@ -134,7 +141,7 @@ func (l *lease) renew(ctx context.Context) error {
 // response. If the read fails, owned is false.
 func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 	deadline := time.Now().Add(l.cleanupTimeout())
-	it, err := l.get(ctx, deadline)
+	it, _, err := l.get(ctx, deadline)
 	if err != nil {
 		return false, err
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -39,7 +40,7 @@ type Lock struct {
 // second; 10 s suits most uses. Lock requires read and write permission on the key.
 //
 // The lock is not reentrant, and also excludes other goroutines in the same process. Waiters acquire it
-// in no particular order.
+// roughly in the order in which they arrived.
 //
 // Lock keeps retrying through outages. If ctx is done first, it returns the context's error together
 // with [ErrLockHeld] or [ErrUnavailable]. ctx applies only to this call and does not limit how long the
@@ -87,8 +88,13 @@ func (c *Client) lock(
 
 // acquire waits until no other client holds the key, then writes it.
 func (l *lease) acquire(ctx, graceCtx context.Context) error {
+	if l.yieldAfterStreak(ctx, graceCtx) {
+		return nil
+	}
+
 	lastWarning := time.Now()
 	var lastErr error
+	var place queuePlace
 	for ctx.Err() == nil || lastErr == nil {
 		etag, err := l.tryAcquire(ctx, graceCtx, defaultTimeout, defaultTimeout)
 		held := errors.Is(err, ErrLockHeld)
@@ -102,7 +108,11 @@ func (l *lease) acquire(ctx, graceCtx context.Context) error {
 		}
 
 		if held {
-			err = l.waitForChange(ctx, etag)
+			place.ticket = cmp.Or(place.ticket, etag)
+			var acquired bool
+			if acquired, err = l.acquireInTurn(ctx, graceCtx, &place); acquired {
+				return nil
+			}
 		}
 		if errors.Is(err, ErrUnavailable) {
 			logOutage(ctx, &lastWarning, err)
@@ -118,32 +128,25 @@ func (l *lease) acquire(ctx, graceCtx context.Context) error {
 	return fmt.Errorf("%w: %w", ctx.Err(), lastErr)
 }
 
-// waitForChange blocks until the key's ETag differs from etag. Unlike Client.Wait, it returns an
-// error during an outage.
-func (l *lease) waitForChange(ctx context.Context, etag uint64) error {
-	for {
-		r := request{deadline: time.Now().Add(pollWait + 3*blockingProgressLimit)}
-		it, err := l.client.poll(ctx, r, l.key, etag)
-		if err != nil || it.ETag != etag {
-			return err
-		}
-	}
-}
-
 // tryAcquire writes the key unless another client holds it, in which case it returns the key's ETag
 // and ErrLockHeld. The first read must succeed within readTimeout. Once that has shown that the
 // cluster is up, the full timeout applies.
 func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout time.Duration) (etag uint64, err error) {
 	start := time.Now()
 	deadline := start.Add(readTimeout)
+	yieldUntil, backoff := start.Add(yieldLimit(ctx, timeout)), yieldBackoff
 	for {
-		it, err := l.get(ctx, deadline)
+		it, queued, err := l.get(ctx, deadline)
 		if err != nil {
 			return 0, err
 		}
 
 		deadline = start.Add(timeout)
 		switch {
+		case queued && time.Now().Before(yieldUntil): // the lock is being handed over
+			sleep(ctx, min(backoff, time.Until(yieldUntil)))
+			backoff *= 2
+			continue
 		case it.ETag == 0:
 			err = l.put(graceCtx, deadline, IfAbsent(l.key))
 		case it.Value == l.value: // our put succeeded, but its response was lost
@@ -164,6 +167,8 @@ func newLock(ctx context.Context, l *lease) *Lock {
 	lockCtx, cancel := context.WithCancelCause(ctx)
 	lost := func(reason error) error { return fmt.Errorf("%w: %s: %w", ErrLockLost, l.key, reason) }
 
+	streakStart := cmp.Or(l.streakStart, time.Now())
+
 	var renewals sync.WaitGroup
 	renewals.Go(func() {
 		if reason := l.keepAlive(lockCtx); reason != nil {
@@ -178,6 +183,7 @@ func newLock(ctx context.Context, l *lease) *Lock {
 		renewals.Wait()
 
 		owned, err := l.remove(ctx)
+		l.client.lastStreak.Store(&streak{key: l.key, etag: l.etag, start: streakStart, end: time.Now()})
 		switch {
 		case errors.Is(context.Cause(lockCtx), ErrLockLost):
 			return context.Cause(lockCtx)

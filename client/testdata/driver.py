@@ -1,6 +1,7 @@
 """Runs scenario commands against the Python client. goDriver in driver_test.go is its Go counterpart."""
 
 import concurrent.futures
+import contextlib
 import datetime
 import itertools
 import logging
@@ -42,6 +43,14 @@ def count_under_lock(key):
         with db.lock(key, ttl=datetime.timedelta(hours=1), wait=None):
             item = db.get(key)
             db.put(key, str(int(item.value) + 1 if item else 1))
+
+
+def relock_until(key, wait):
+    while True:
+        with contextlib.suppress(dengine.LockHeld), db.lock(key, ttl=3600, wait=wait):
+            time.sleep(0.15)  # relockHoldTime
+            if db.get(key):
+                return
 
 
 def enter_lock():
@@ -132,6 +141,8 @@ def run(verb, key="", value="", extra=""):
         concurrently(lambda: db.wait(key))
     elif verb == "count-together":
         concurrently(lambda: count_under_lock(key))
+    elif verb == "relock-until":
+        relock_until(key, float(value))
     elif verb == "end-watch-after":
         threading.Timer(float(key), watch.close).start()
 

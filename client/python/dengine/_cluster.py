@@ -41,6 +41,15 @@ class Limits(NamedTuple):
     max_progress_limit: float = MAX_PROGRESS_LIMIT  # caps the first attempt's progress limit
 
 
+class Streak(NamedTuple):
+    """A series of acquisitions of one lock, each following the same client's release."""
+
+    key: str
+    etag: int  # of the last acquisition
+    start: float
+    end: float
+
+
 class OutageLog:
     """Logs periodically, rather than on every failure, while a call retries through an outage."""
 
@@ -108,27 +117,37 @@ class Cluster:
 
     def __init__(self, servers: Sequence[Server], token: str, timeout: float):
         self.timeout = timeout
+        self.last_streak: Streak | None = None  # set by Lock.release
         self._servers = servers
         self._rotation = _Rotation(len(servers))
         self._headers = {"Authorization": "Bearer " + token} if token else {}
 
     def read(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> dict[str, Item]:
         """Reads the given keys, omitting any that do not exist."""
+        items = map(to_item, self.read_json(keys, limits, consistency))
+        return {item.key: item for item in items if item.etag}
+
+    def read_json(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> list[dict[str, Any]]:
+        """Returns the server's description of each distinct key, whether or not it exists."""
         names = [to_base64(key) for key in keys]
         if not names:
-            return {}
+            return []
         page = self.send_json("/kv/get?consistency=" + consistency, "items", limits, {"keys_base64": names})
-        return {item.key: item for item in map(to_item, page["items"]) if item.etag}
+        return list(page["items"])
 
-    def wait_for_change(self, key: str, etag: int, limits: Limits) -> Item | None:
+    def wait_for_change(self, key: str, etag: int, limits: Limits, claim: float | None = None) -> Item | None:
         """Blocks until a key's ETag changes and returns its item, or None if the key is gone.
 
-        The limits apply to each poll separately.
+        The limits apply to each poll separately. If claim is set, the polls join the key's queue, and ask
+        for that many seconds to create the key.
         """
-        path = f"{_key_path(key)}?raw&wait={POLL_WAIT}s"
+        queue = "" if claim is None else f"&queue={claim:.3f}s"
         headers = {"If-None-Match": f'"{etag}"'} if etag else {}
 
         while True:
+            # A proxy may not pass on that we have hung up, so end the poll by our deadline.
+            wait = min(POLL_WAIT, max(limits.stop.deadline - time.monotonic(), 0) + 0.001) if queue else POLL_WAIT
+            path = f"{_key_path(key)}?raw&wait={wait:.3f}s{queue}"
             deadline = time.monotonic() + POLL_WAIT + 3 * BLOCKING_PROGRESS_LIMIT
             try:
                 response = self.send(path, limits._replace(deadline=deadline, wait=POLL_WAIT), None, headers)

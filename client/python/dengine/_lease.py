@@ -8,10 +8,10 @@ import os
 import time
 from typing import Any, Mapping
 
-from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog
+from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
 from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
-from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
+from ._values import Data, Duration, Item, to_bytes, to_item, to_key, to_seconds
 
 # Fractions of the TTL, measured from when the last renewal was first sent.
 RENEW_FRACTION = 0.33
@@ -20,6 +20,11 @@ LOST_FRACTION = 0.8
 REPLACED_REASON = "the key expired or another client changed it"
 
 _OUTAGE_BACKOFF = 0.25  # delay before retrying a lock during an outage
+
+# These only serve to take turns at a lock, and are not needed for mutual exclusion. See client/DESIGN.md.
+_MAX_YIELD = 0.25  # the longest that a client leaves a free lock to others
+_YIELD_BACKOFF = 0.004  # the initial delay before it checks on them
+_MAX_STREAK = 1.0  # how long a client may keep reacquiring a lock without going through its queue
 
 
 class Lease:
@@ -41,6 +46,9 @@ class Lease:
         self._value = to_bytes(value, "value")
         self._in_doubt = False  # a later put may have changed the ETag
         self._renewed_at = 0.0  # when the last acknowledged put or renewal was first sent
+        self._ticket = 0  # the first ETag that acquire saw on the key, which is its place in the queue
+        self._claim = 0.0  # how long acquire needs to write the key; zero until it has lost a race
+        self._streak_start = 0.0  # when the streak that this lock is part of began
 
     def in_owner_process(self) -> bool:
         """Returns whether this process created the lease. A forked child must not touch its parent's key."""
@@ -65,8 +73,12 @@ class Lease:
         """Caps the deadline for acquiring the key at half of the TTL, to leave time to renew it."""
         return min(deadline, time.monotonic() + self.ttl / 2)
 
-    def get(self, deadline: float, stop: Stop = NEVER) -> Item | None:
-        return self._cluster.read([self.key], self._limits(deadline, stop)).get(self.key)
+    def get(self, deadline: float, stop: Stop = NEVER) -> tuple[Item | None, bool]:
+        """Returns the key's item or, if it does not exist, whether other clients are queued to create it."""
+        for fields in self._cluster.read_json([self.key], self._limits(deadline, stop)):
+            item = to_item(fields)
+            return item if item.etag else None, bool(fields.get("queued"))
+        return None, False
 
     @uninterruptible()  # an abandoned put could be executed after the cleanup
     def put(self, deadline: float, *checks: Mapping[str, Any]) -> None:
@@ -92,23 +104,64 @@ class Lease:
         The first attempt always runs to completion, even if it takes longer than wait.
         """
         stop = Stop(time.monotonic() + wait)
+        if not self._yield_after_streak(min(_MAX_YIELD, wait / 4)):
+            self._acquire(stop)
+        self._streak_start = self._streak_start or time.monotonic()
+
+    def record_streak(self) -> None:
+        """Tells the next call to acquire that this lock has just been released."""
+        self._cluster.last_streak = Streak(self.key, self.etag, self._streak_start, time.monotonic())
+
+    def _yield_after_streak(self, limit: float) -> bool:
+        """Goes through the queue if the client has been reacquiring the lock for too long.
+
+        Only the queue takes account of waiters on other nodes. Returns whether the lock was acquired.
+        """
+        last, now = self._cluster.last_streak, time.monotonic()
+        if not last or last.key != self.key or now - last.end > _MAX_YIELD:
+            return False
+        if now - last.start < _MAX_STREAK:
+            self._streak_start = last.start
+            return False
+
+        with contextlib.suppress(Stopped, Error):  # the caller can still try normally
+            return self._acquire_in_turn(last.etag, Stop(now + limit))
+        return False
+
+    def _acquire(self, stop: Stop) -> None:
         outage = OutageLog()
         last_error = self._try_acquire(min(self._cluster.timeout, MAX_PROGRESS_LIMIT), self._cluster.timeout, NEVER)
 
         with contextlib.suppress(Stopped):
             while last_error and not stop.is_set():
                 try:
-                    if isinstance(last_error, LockHeld):
-                        self._cluster.wait_for_change(self.key, last_error.failed[0].etag, Limits(stop=stop))
-                    else:
+                    if not isinstance(last_error, LockHeld):
                         outage.warn(last_error)
                         stop.sleep(_OUTAGE_BACKOFF)
+                    elif self._acquire_in_turn(last_error.failed[0].etag, stop):
+                        return
                     last_error = self._try_acquire(DEFAULT_TIMEOUT, DEFAULT_TIMEOUT, stop)
                 except Unavailable as error:
                     last_error = error
 
         if last_error:
             raise last_error
+
+    def _acquire_in_turn(self, etag: int, stop: Stop) -> bool:
+        """Queues for the key and writes it once it is absent. Returns False if the key must be read again."""
+        self._ticket = self._ticket or etag
+        self._streak_start = 0.0
+        while item := self._cluster.wait_for_change(self.key, self._ticket, Limits(stop=stop), self._claim):
+            if item.value == self._value:
+                return False
+
+        start = time.monotonic()
+        try:
+            self._create_or_adopt(None, start + DEFAULT_TIMEOUT, stop)
+        except (ConditionFailed, Unavailable):
+            self._claim = 2 * (time.monotonic() - start)
+            return False
+        return True
 
     def _try_acquire(self, read_timeout: float, timeout: float, stop: Stop) -> LockHeld | Unavailable | None:
         """Tries to write the key. Returns None on success, or the error that prevented it.
@@ -119,9 +172,10 @@ class Lease:
         """
         start = time.monotonic()
         deadline = start + read_timeout
+        yield_until, backoff = start + min(_MAX_YIELD, timeout / 4), _YIELD_BACKOFF
         while True:
             try:
-                item = self.get(deadline, stop)
+                item, queued = self.get(deadline, stop)
             except Unavailable as error:
                 return error
             if item and item.value != self._value:
@@ -129,8 +183,13 @@ class Lease:
                 return LockHeld(f"another client holds {self.key}: {holder!r}", [FailedCheck(self.key, item.etag)])
 
             deadline = start + timeout
+            if queued and time.monotonic() < yield_until:  # the lock is being handed over
+                stop.sleep(min(backoff, yield_until - time.monotonic()))
+                backoff *= 2
+                continue
+
             try:
-                self._create_or_adopt(item, min(deadline, max(stop.deadline, self.cleanup_deadline())))
+                self._create_or_adopt(item, deadline, stop)
                 return None
             except ConditionFailed:
                 pass
@@ -138,8 +197,9 @@ class Lease:
                 if time.monotonic() >= deadline:
                     return error
 
-    def _create_or_adopt(self, existing: Item | None, deadline: float) -> None:
+    def _create_or_adopt(self, existing: Item | None, deadline: float, stop: Stop) -> None:
         """Creates the key, or adopts the one written by an earlier put whose response was lost."""
+        deadline = min(deadline, max(stop.deadline, self.cleanup_deadline()))
         if existing:
             self.etag = existing.etag
             self._renewed_at = self._touch(self._first_write_deadline(deadline), NEVER)
@@ -196,7 +256,7 @@ class Lease:
         It reads the key first, because a retried delete fails the same way whether we lost the key or just
         the first response.
         """
-        item = self.get(deadline)
+        item, _ = self.get(deadline)
         if item is None or item.value != self._value or (item.etag != self.etag and not self._in_doubt):
             return False
 

@@ -79,6 +79,7 @@ class Lock:
         except Error as error:
             log.warning("%r will remain until it expires: %s", lease.key, error)
 
+        lease.record_streak()
         if self._lost_reason:
             raise LockLost(f"the lock was lost: {lease.key}: {self._lost_reason}")
 

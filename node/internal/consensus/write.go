@@ -185,6 +185,13 @@ type KeyLock struct {
 // NewKeyLock returns an unlocked KeyLock, to be shared by all runs of one transaction.
 func (g *Group) NewKeyLock() KeyLock { return KeyLock{group: g} }
 
+// MaxLockDuration is how long a KeyLock lasts unless it is released.
+const MaxLockDuration = forward.MaxLockDuration
+
+// NewNamedLock returns an unlocked KeyLock that nodes can use to take turns outside a transaction.
+// It blocks no writes.
+func (g *Group) NewNamedLock(name string) KeyLock { return KeyLock{group: g, keys: []string{name}} }
+
 // RecordConflict chooses the keys for the next Acquire and returns the one that caused the
 // conflict. res is the result of txn, and elapsed is how long it took to run and commit.
 func (l *KeyLock) RecordConflict(txn *kv.Txn, res *kv.Result, elapsed time.Duration) (key string) {

@@ -15,5 +15,6 @@
 //   - transaction.go implements optimistic transactions as a read followed by a conditional write.
 //
 // A node runs two goroutines in addition to the Group's. One reloads certificates and tokens, and
-// the other ensures that keys expire while the leader is idle.
+// the other ensures that keys expire while the leader is idle. Each lock that clients are queued for
+// has another; see lockqueue.go.
 package engine

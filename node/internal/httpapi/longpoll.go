@@ -19,6 +19,10 @@ import (
 // permissionCheckInterval is how often a long poll rechecks its token's permissions.
 const permissionCheckInterval = 2 * time.Second
 
+// argQueue makes a long poll for a key wait in line until the key is absent. Its value is how long
+// the client needs to create the key.
+const argQueue = "queue"
+
 var errTooManyLongPolls = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
@@ -36,6 +40,7 @@ type longPoll struct {
 	state       engine.Reader
 	roleChanged <-chan struct{} // closed if the role or leader changes after state is confirmed
 	expired     bool            // state was confirmed after the deadline
+	isNext      bool            // the poll has reached the front of its queue
 	err         error           // set if the poll failed
 }
 
@@ -45,7 +50,12 @@ var suspended = declinedResponse
 // serveLongPoll handles a read with the wait parameter. It responds as soon as there is something
 // new to report. Until then it suspends the request, and is called again each time the result may
 // have changed.
-func (a *API) serveLongPoll(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
+//
+// If waiter is not nil, the first change makes the poll join a queue instead of responding. A client
+// that stands by for a long-held lock therefore costs no more than any other long poll.
+func (a *API) serveLongPoll(
+	x *httpserver.Exchange, r *request, opts engine.ReadOptions, waiter *engine.Waiter, read readFunc,
+) Response {
 	wait, err := r.remainingWait(opts)
 	switch {
 	case err != nil:
@@ -73,12 +83,17 @@ func (a *API) serveLongPoll(x *httpserver.Exchange, r *request, opts engine.Read
 		return a.Fail(poll.err, false)
 	}
 	resp, seen, unchanged := read(poll.state)
-	if !unchanged || poll.expired {
+	ready := !unchanged && (waiter == nil || poll.isNext)
+	if ready || poll.expired {
 		return resp
 	}
 
 	return a.suspend(x, func(ctx context.Context) {
-		poll.err = a.awaitChange(ctx, poll, seen)
+		if unchanged {
+			poll.err = a.awaitChange(ctx, poll, seen)
+		} else {
+			poll.err = a.awaitVacancy(ctx, poll, *waiter)
+		}
 		if errors.Is(poll.err, consensus.ErrInterrupted) {
 			a.awaitReadIndex(ctx, poll)
 		}
@@ -135,6 +150,37 @@ func (a *API) awaitChange(ctx context.Context, poll *longPoll, seen kv.Check) er
 			return nil // the request will fail authorization when it resumes
 		}
 	}
+}
+
+// awaitVacancy blocks until the key is absent and the poll is next in its queue. It returns
+// consensus.ErrInterrupted if the state needs to be confirmed again.
+func (a *API) awaitVacancy(ctx context.Context, poll *longPoll, w engine.Waiter) error {
+	ctx, cancel := context.WithDeadlineCause(ctx, poll.deadline, consensus.ErrInterrupted)
+	defer cancel()
+
+	err := a.node.AwaitVacancy(ctx, w, poll.roleChanged)
+	poll.isNext = err == nil
+	return err
+}
+
+// waiter returns the request's place in the queue for its key, or nil if it did not ask for one.
+func (r *request) waiter() (*engine.Waiter, error) {
+	text := r.query.value(argQueue)
+	if text == nil {
+		return nil, nil
+	}
+
+	claim, err := time.ParseDuration(string(text))
+	if err != nil || claim < 0 {
+		return nil, badInput(argQueue, "%q: want the time that you need to create the key, such as 20ms", text)
+	}
+	tags, err := parseTags(string(r.fields[fieldIfNoneMatch]))
+	if err != nil || len(tags) != 1 || tags[0] == 0 {
+		return nil, badInput(argQueue, "requires If-None-Match with the first ETag that you saw on the key")
+	}
+
+	// A waiter delays those behind it, so read permission is not enough.
+	return &engine.Waiter{Key: string(r.key), Ticket: tags[0], Claim: claim}, r.token.Check(access.Write, r.key)
 }
 
 // remainingWait returns the requested wait time, minus the time that the request has already spent

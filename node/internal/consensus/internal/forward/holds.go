@@ -29,7 +29,7 @@ func (c *Contender) RecordConflict(txn *kv.Txn, elapsed time.Duration) {
 	case c.conflicts == 1: // a plain lock is usually enough
 	case c.skip > 0:
 		c.skip--
-	case elapsed <= maxLockDuration: // otherwise the hold would expire before the run finished
+	case elapsed <= MaxLockDuration: // otherwise the hold would expire before the run finished
 		for _, check := range txn.Checks {
 			c.reads = append(c.reads, check.Range)
 		}
@@ -178,7 +178,7 @@ func (hl *holdList) blocking(c *kv.Command, token LockToken) (found []*hold) {
 }
 
 // await blocks until the existing holds on c's keys are released or ctx is done. It ignores holds
-// that start later, so it waits for at most maxLockDuration.
+// that start later, so it waits for at most MaxLockDuration.
 func (hl *holdList) await(ctx context.Context, c *kv.Command, token LockToken) {
 	for _, h := range hl.blocking(c, token) {
 		select {

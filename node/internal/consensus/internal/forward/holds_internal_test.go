@@ -41,10 +41,10 @@ func TestRangeLockBlocksOnlyWritesToItsKeys(t *testing.T) {
 		write *kv.Command
 		want  time.Duration
 	}{
-		"put":            {put("p/a"), maxLockDuration},
-		"add":            {change(kv.ChangeAdd, "p/a"), maxLockDuration},
-		"shorter prefix": {change(kv.ChangeDeletePrefix, ""), maxLockDuration},
-		"longer prefix":  {change(kv.ChangeDeletePrefix, "p/a/"), maxLockDuration},
+		"put":            {put("p/a"), MaxLockDuration},
+		"add":            {change(kv.ChangeAdd, "p/a"), MaxLockDuration},
+		"shorter prefix": {change(kv.ChangeDeletePrefix, ""), MaxLockDuration},
+		"longer prefix":  {change(kv.ChangeDeletePrefix, "p/a/"), MaxLockDuration},
 		"other prefix":   {change(kv.ChangeDeletePrefix, "p0"), 0},
 		"other key":      {put("p"), 0},
 		"touch":          {change(kv.ChangeTouch, "p/a"), 0},
@@ -100,8 +100,8 @@ func TestRangeLocksBlockWritesAtMostHalfTheTime(t *testing.T) {
 		var total time.Duration
 		for time.Now().Before(end) {
 			waited := f.timeWrite(put("p/a"), 0)
-			if waited > maxLockDuration {
-				t.Errorf("a write to a locked range waited %v, want at most %v", waited, maxLockDuration)
+			if waited > MaxLockDuration {
+				t.Errorf("a write to a locked range waited %v, want at most %v", waited, MaxLockDuration)
 			}
 			total += waited
 			time.Sleep(time.Millisecond)
@@ -144,7 +144,7 @@ func TestRequestsForRangeLocksBackOffExponentially(t *testing.T) {
 	}{
 		{20 * time.Millisecond, true, ".H.H..H....H"},
 		{20 * time.Millisecond, false, ".HHHH"},
-		{maxLockDuration + 1, true, "....."},
+		{MaxLockDuration + 1, true, "....."},
 	} {
 		var contender Contender
 		got := []byte(strings.Repeat(".", len(tc.want)))

@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/node/internal/syncs"
 )
 
-// maxLockDuration limits how long one transaction can block others.
-const maxLockDuration = 250 * time.Millisecond
+// MaxLockDuration limits how long one transaction can block others.
+const MaxLockDuration = 250 * time.Millisecond
 
 // A LockToken identifies a lock. Zero means no lock.
 type LockToken uint64
@@ -85,7 +85,7 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 	if leader, remote := f.cfg.Replica.OtherLeader(); remote {
 		f.cfg.Tasks.Go(func() {
 			if l, err := f.connect(f.cfg.Ctx, leader, term); err == nil {
-				// If this fails, the lock will expire after maxLockDuration.
+				// If this fails, the lock will expire after MaxLockDuration.
 				_, _ = call[bool](l.ctx, l, "Leader.ReleaseLock", token)
 			}
 		})
@@ -137,7 +137,7 @@ func (q *lockQueues) await(ctx context.Context, keys []string, reads []kv.Range)
 func (q *lockQueues) tryGrant(lock *keyLock) {
 	blocked := func(key string) bool { return q.queues[key][0] != lock }
 	if lock.expiry == nil && !slices.ContainsFunc(lock.keys, blocked) {
-		lock.expiry = time.AfterFunc(maxLockDuration, func() { q.release(lock.token) })
+		lock.expiry = time.AfterFunc(MaxLockDuration, func() { q.release(lock.token) })
 		lock.hold = q.holds.acquire(lock.token, lock.reads)
 		close(lock.granted)
 	}

@@ -28,7 +28,7 @@ type waiters struct {
 // ErrInterrupted is returned by AwaitChange when the caller interrupts the wait.
 var ErrInterrupted = errors.New("the wait was interrupted")
 
-// HasWaiters reports whether anyone is blocked in AwaitChange.
+// HasWaiters reports whether anyone is waiting for a change.
 func (s *State) HasWaiters() bool { return s.waiters.count.Load() > 0 }
 
 // AwaitChange blocks until any of the checks no longer matches its range's summary. If ctx is done
@@ -53,6 +53,21 @@ func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
+	}
+}
+
+// Subscribe returns a channel that receives a value at the next change to key, even if a later change
+// undoes it. The caller must call unsubscribe.
+func (s *State) Subscribe(key string) (changed <-chan struct{}, unsubscribe func()) {
+	w := &s.waiters
+	checks := []kv.Check{{Range: kv.Range{Key: key}}}
+	wakeup := make(chan struct{}, 1)
+	w.count.Add(1)
+	w.add(checks, wakeup)
+
+	return wakeup, func() {
+		w.remove(checks, wakeup)
+		w.count.Add(-1)
 	}
 }
 
