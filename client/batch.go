@@ -29,16 +29,21 @@ const (
 type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests
-	active atomic.Int32  // calls in flight, whether batched or not
+	active *atomic.Int32 // calls in flight in both directions, whether batched or not
 	probes *probeGate
 
 	mu       sync.Mutex
 	open     *batch          // nil if no calls are waiting
 	previous <-chan struct{} // closed once all callers have left the newest batch
+	incoming <-chan struct{} // like previous, for the newest batch of reads whose callers write next
 }
 
-func newBatcher(format batchFormat, servers int) *batcher {
-	return &batcher{format: format, delay: maxBatchDelay, probes: newProbeGate(servers)}
+func newBatchers(level Consistency, servers int) (reads, writes *batcher) {
+	active := new(atomic.Int32)
+	newBatcher := func(format batchFormat) *batcher {
+		return &batcher{format: format, delay: maxBatchDelay, active: active, probes: newProbeGate(servers)}
+	}
+	return newBatcher(readFormat{level}), newBatcher(writeFormat{})
 }
 
 // batch is a set of calls that share a request.
@@ -162,6 +167,10 @@ func (b *batcher) join(c *Client, server int, call *batchedCall) {
 		b.previous = ctx.Done()
 	}
 
+	if call.precedesWrite {
+		c.writes.expect(b.previous)
+	}
+
 	shared := b.open
 	call.batch = shared
 	shared.calls = append(shared.calls, call)
@@ -171,6 +180,13 @@ func (b *batcher) join(c *Client, server int, call *batchedCall) {
 		b.open = nil
 		close(shared.full)
 	}
+}
+
+// expect makes batches wait for the callers of a batch of reads, until left is closed.
+func (b *batcher) expect(left <-chan struct{}) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.incoming = left
 }
 
 // leave gives up a call's interest in a batch, and reports whether that was in time to keep the
@@ -200,15 +216,31 @@ func (b *batcher) leave(call *batchedCall) (removed bool) {
 func (b *batcher) run(ctx context.Context, c *Client, shared *batch, previous <-chan struct{}) {
 	defer close(shared.done)
 
-	if previous != nil {
+	delay := time.NewTimer(b.delay)
+	defer delay.Stop()
+	waitFor := func(left <-chan struct{}) (inTime bool) {
+		defer runtime.Gosched() // let callers that are ready to run join first
+		if left == nil {
+			return true
+		}
 		select {
-		case <-previous:
+		case <-left:
+			return true
 		case <-shared.full:
-		case <-time.After(b.delay):
+		case <-delay.C:
 		case <-ctx.Done():
 		}
+		return false
 	}
-	runtime.Gosched() // let callers that are ready to run join first
+
+	// Lock calls alternate between reads and writes. Unless we wait for those that are reading, they
+	// settle into groups that each need a commit of their own.
+	if waitFor(previous) {
+		b.mu.Lock()
+		incoming := b.incoming
+		b.mu.Unlock()
+		waitFor(incoming)
+	}
 
 	b.mu.Lock()
 	if b.open == shared {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
 	"strconv"
@@ -102,7 +103,7 @@ func (writeFormat) combine(calls []*batchedCall) request {
 		if call.method != http.MethodPost {
 			object = encodePlain(call.op)
 		}
-		parts = append(parts, opening, call.idempotencyKey, `",`, object[1:])
+		parts = append(parts, opening, cmp.Or(call.idempotencyKey, call.batchKey), `",`, object[1:])
 		opening = `,{"idempotency_key":"`
 	}
 
@@ -112,7 +113,7 @@ func (writeFormat) combine(calls []*batchedCall) request {
 		body:    strings.Join(append(parts, "]}"), ""),
 		isWrite: true,
 		// Nodes ignore this key, but it tells proxies that the request is safe to retry.
-		idempotencyKey: calls[0].idempotencyKey,
+		idempotencyKey: cmp.Or(calls[0].idempotencyKey, calls[0].batchKey),
 	}
 }
 

@@ -194,8 +194,7 @@ func New(cfg Config) (*Client, error) {
 
 	c.rotation.size = len(c.urls)
 	if cfg.Transport == nil {
-		c.reads = newBatcher(readFormat{c.consistency}, len(c.urls))
-		c.writes = newBatcher(writeFormat{}, len(c.urls))
+		c.reads, c.writes = newBatchers(c.consistency, len(c.urls))
 	}
 	return c, nil
 }

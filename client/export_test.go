@@ -54,6 +54,5 @@ func (c *Client) EnableBatching() {
 	// Batches compare the transports, so they have to be pointers.
 	c.transport = &struct{ http.RoundTripper }{c.transport}
 	c.unpooled = c.transport
-	c.reads = newBatcher(readFormat{c.consistency}, len(c.urls))
-	c.writes = newBatcher(writeFormat{}, len(c.urls))
+	c.reads, c.writes = newBatchers(c.consistency, len(c.urls))
 }

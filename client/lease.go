@@ -55,11 +55,33 @@ func (l *lease) newRequest(deadline time.Time) request {
 // get reads the key. If it does not exist, the item's ETag is 0 and queued reports whether other
 // clients are waiting to create it.
 func (l *lease) get(ctx context.Context, deadline time.Time) (it Item, queued bool, err error) {
-	items, err := l.client.read(ctx, l.newRequest(deadline), Linearizable, l.key)
+	r := l.newRequest(deadline)
+	if l.client.consistency == Linearizable { // batches are read at the client's level
+		r.batcher, r.op = l.client.reads, Op{key: l.key}
+		r.precedesWrite = true
+	}
+
+	items, err := l.client.read(ctx, r, Linearizable, l.key)
 	if err != nil {
 		return Item{}, false, err
 	}
 	return items[0].item(), items[0].Queued, nil
+}
+
+// write executes a put or delete under the given conditions. A conditional write can join a batch,
+// and has an idempotency key only there. An unconditional one cannot, because a batch could replay
+// its ETag after an attempt without the key had replaced it.
+func (l *lease) write(ctx context.Context, deadline time.Time, op Op, conditions ...Op) ([]Result, error) {
+	r, ops := l.newRequest(deadline), append(conditions, op)
+	if len(conditions) == 0 {
+		return l.client.transact(ctx, r, ops...)
+	}
+
+	r.batcher, r.series = l.client.writes, idleSeries.get(ops)
+	r.batchKey = r.series.nextKey()
+	results, err := l.client.transact(ctx, r, ops...)
+	idleSeries.put(r.series, ops, err)
+	return results, err
 }
 
 // firstWriteDeadline returns the deadline for the write that acquires the key. It is capped at half
@@ -71,8 +93,7 @@ func (l *lease) firstWriteDeadline(deadline time.Time) time.Time {
 // put writes the key if the conditions are met.
 func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) error {
 	sent := time.Now()
-	r := l.newRequest(l.firstWriteDeadline(deadline))
-	results, err := l.client.transact(ctx, r, append(conditions, Put(l.key, l.value, l.ttl))...)
+	results, err := l.write(ctx, l.firstWriteDeadline(deadline), Put(l.key, l.value, l.ttl), conditions...)
 	if err != nil {
 		// A retried put fails its condition if the first attempt was executed.
 		l.inDoubt = l.inDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
@@ -93,7 +114,8 @@ func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) erro
 }
 
 // touch resets the TTL if the key still has our ETag. The new TTL is measured from the first
-// attempt, since we can't tell which attempt took effect.
+// attempt, since we can't tell which attempt took effect. It is never batched, so it cannot
+// be held up by other calls.
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
 	op := Op{name: "touch", key: l.key, ttl: l.ttl}
@@ -151,7 +173,7 @@ func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 		return false, errLeaseLost
 	}
 
-	_, err = l.client.transact(ctx, l.newRequest(deadline), If(l.key, it.ETag), Delete(l.key))
+	_, err = l.write(ctx, deadline, Delete(l.key), If(l.key, it.ETag))
 	if errors.Is(err, ErrConditionFailed) {
 		return true, nil
 	}

@@ -57,8 +57,10 @@ type request struct {
 	transport     http.RoundTripper // Client.transport, or Client.unpooled to force a new connection
 
 	// Used for batching.
-	batcher *batcher // if nil, the request is always sent alone
-	op      Op       // a plain PUT or DELETE, or just the key for a Get
+	batcher       *batcher // if nil, the request is always sent alone
+	op            Op       // a plain PUT or DELETE, or just the key for a Get
+	batchKey      string   // the idempotency key for use in a batch, if the write has none of its own
+	precedesWrite bool     // the caller of this read usually writes next
 }
 
 // size returns roughly how many bytes the request adds to a batch, before encoding.
