@@ -2,6 +2,5 @@
 // The tests run the real binaries on disks from package powerdisk and cut the power at specific
 // file operations.
 //
-// "make test-all" runs each scenario once. Use the -cuts flag to repeat them with random
-// variations; see docs/internals/chaos.md.
+// docs/internals/chaos.md lists the scenarios and explains how to run them.
 package powerloss

@@ -1,12 +1,15 @@
 // Package connlimit limits the number of connections to a listener. It also retries temporary
-// accept(2) errors, such as running out of file descriptors.
+// accept(2) errors, such as running out of file descriptors, because HTTP libraries would stop
+// serving the port.
 //
 // At the limit, a new connection evicts the longest-idle one. A connection is idle whenever none of
-// its requests is being served, including before its first request is complete. It is up to the
-// caller to tell a client that its connection was refused.
+// its requests is being served, including before its first request is complete, so a client cannot
+// hold on to it by trickling bytes. If all connections are busy, the new one is refused, and it is up
+// to the caller to tell the client. The total overhead is two compare-and-swap operations per request.
 //
 // Above three quarters of the limit, the address with the most connections can only evict its own;
-// see Shares.
+// see Shares. MaxClientConns keeps the limit below the process's open file limit, and LimitUnsent
+// bounds each connection's share of the kernel's TCP memory.
 package connlimit
 
 import (
