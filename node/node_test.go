@@ -41,6 +41,9 @@ func setupCounter(n *node.Node) {
 		case "402", "503":
 			status, _ := strconv.Atoi(r.URL.RawQuery)
 			w.WriteHeader(status)
+		case "recovered": // like a router's recovery middleware after a panic
+			fmt.Fprint(w, "half a response")
+			w.WriteHeader(http.StatusInternalServerError)
 		case "long":
 			w.Write(make([]byte, 70_000))
 		case "values":
@@ -175,7 +178,9 @@ func TestFailedHandlerCommitsNothing(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, setupCounter)
 
-	for query, status := range map[string]int{"panic": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409} {
+	for query, status := range map[string]int{
+		"panic": 500, "recovered": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409,
+	} {
 		resp := send(t, "POST", c.URL+"/count?"+query)
 		wantStatus(t, "POST /count?"+query, resp, status)
 		if resp.Header.Get("Dengine-Outcome") == "forged" {

@@ -272,6 +272,12 @@ func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, err
 		return nil, err
 	}
 
+	// This is how a router's recovery middleware reports a panic. net/http would ignore the second
+	// status, but we must not commit the writes of a handler that failed halfway.
+	if w.failedLate {
+		return nil, errFailedLate
+	}
+
 	if c.route.middleware != nil {
 		w.noSniff = true // the middleware may set the Content-Type itself
 	}
