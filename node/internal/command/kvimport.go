@@ -41,6 +41,11 @@ func readItems(src *os.File, prefix string) (iter.Seq2[client.Item, error], erro
 		return nil, fmt.Errorf("nothing was imported from %s: %w", src.Name(), err)
 	}
 
+	// A mistyped prefix must not look like a successful recovery.
+	if prefix != "" && isEmpty(state.Items().All(prefix, "")) {
+		return nil, fmt.Errorf("no key in %s starts with %q; check the prefix", src.Name(), prefix)
+	}
+
 	return func(yield func(client.Item, error) bool) {
 		for key, stored := range state.Items().All(prefix, "") {
 			item := client.Item{Key: key, Value: string(stored.Value)}
@@ -52,6 +57,13 @@ func readItems(src *os.File, prefix string) (iter.Seq2[client.Item, error], erro
 			}
 		}
 	}, nil
+}
+
+func isEmpty[K, V any](seq iter.Seq2[K, V]) bool {
+	for range seq {
+		return false
+	}
+	return true
 }
 
 // An importer writes items to a cluster and counts the outcomes.

@@ -108,6 +108,7 @@ func testImportExistingKeys(t *testing.T, c *nodetest.Cluster) {
 		putCommand("ie/\xfe", "old", 0), putCommand("ie/\xff", "\x00\xff", 0), putCommand("ie0", "outside", 0))
 	start(t, c.URL, "kv", "put", "ie/\xfe", "new").wantExit(0, "")
 
+	startWithInput(t, c.URL, binary, "kv", "import", "--prefix", "typo/").wantExit(1, "")
 	startWithInput(t, c.URL, binary, "kv", "import", "--prefix", "ie/").wantExit(0, importSummary(1, 1, 0))
 	wantItems(t, c, "ie", client.Item{Key: "ie/\xfe", Value: "new"}, client.Item{Key: "ie/\xff", Value: "\x00\xff"})
 

@@ -250,7 +250,7 @@ func (c cluster) checkMembers() Check {
 		if c.voters == 2 {
 			out.addFinding("the cluster has only two voters",
 				"Writes require both, so the cluster cannot tolerate the failure of either.",
-				`Add a third voter. See "Adding a node" in docs/operating/maintenance.md.`)
+				`Add a third voter, or wait for a joining node to be promoted. See "Adding a node" in docs/operating/maintenance.md.`)
 		}
 	}
 

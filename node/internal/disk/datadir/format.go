@@ -15,6 +15,10 @@ const identityFormat = 5
 // for raft-wal.
 const logStore = "bolt"
 
+// restoreAdvice is the last step of moving data out of a directory that this version cannot read.
+const restoreAdvice = `then move all data directories aside and restore FILE with this version, using "dengine-node restore" ` +
+	`or "dengine-up --restore"; see docs/reference/compatibility.md`
+
 // checkFormat returns an error with instructions if the data directory is in an unsupported format.
 // It does not modify the directory, so the build that created it can still use it.
 func checkFormat(dir string) error {
@@ -27,11 +31,11 @@ func checkFormat(dir string) error {
 		case id.Format > 0 && id.Format < identityFormat:
 			return fmt.Errorf("data directory %s was written by a development build and has been left unchanged; to keep its data, "+
 				`start the cluster with that build and run its "dengine-node backup --format json --out FILE", `+
-				`then move all data directories aside and run "dengine-node restore FILE" with this version`, dir)
+				restoreAdvice, dir)
 		case id.LogStore == "wal":
 			return fmt.Errorf("data directory %s stores its log in raft-wal, which this version cannot read, and has been left unchanged; "+
 				`to keep its data, start the cluster with the build that wrote it and run its "dengine-node backup --out FILE", `+
-				`then move all data directories aside and run "dengine-node restore FILE" with this version`, dir)
+				restoreAdvice, dir)
 		}
 	}
 	return nil

@@ -21,7 +21,7 @@ import (
 // ErrHasData is returned when a restore would overwrite an existing cluster.
 var ErrHasData = errors.New(
 	"this node or another already belongs to a cluster, and restore never overwrites data; " +
-		"see Restoring in docs/operating/recovery.md")
+		`to load keys into a running cluster, use "dengine-node kv import", or see Restoring in docs/operating/recovery.md`)
 
 // restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.
