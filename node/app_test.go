@@ -150,7 +150,7 @@ func TestCLIReachesNodeThroughUnixSockets(t *testing.T) {
 
 	harness.Eventually(t, "doctor to report the leader and the application version", func() error {
 		out, _ := runApp(t, nil, "doctor", "--at", dir) // ignore the exit status, since a busy machine can cause findings
-		if !strings.Contains(out, "(no health port): n2 and n3\naddresses  all") || !strings.Contains(out, " on dengine ") {
+		if !strings.Contains(out, "health port): n2 and n3\naddresses  not checked: n2 and n3") || !strings.Contains(out, " on dengine ") {
 			return fmt.Errorf("output = %q", out)
 		}
 		return nil
