@@ -249,6 +249,44 @@ func TestLeadershipTransferSkipsNodeThatIsShuttingDown(t *testing.T) {
 	})
 }
 
+// A leader that has withdrawn gets no more requests, but its running ones can still read and write.
+func TestWithdrawnLeaderKeepsWorkingAsFollower(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{}, func(c *cluster) {
+		old := c.leader()
+		c.node(old).Group.Withdraw()
+		if role := c.node(old).Group.Report().Role; role != healthcheck.RoleStopped {
+			c.t.Errorf("role after Withdraw = %s, want stopped", role)
+		}
+
+		c.put(old, "a", []byte("1"))
+		c.mustRead(old, "a", engine.ReadOptions{}, "1")
+	})
+}
+
+// If no voter can take over, the leader stays in service until Drain, which does not wait for the
+// same voters again.
+func TestFailedTransferIsNotRepeatedDuringShutdown(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{}, func(c *cluster) {
+		leader := c.leader()
+		for _, follower := range c.followers() {
+			c.refuse(follower, c.initialMembers()...)
+		}
+
+		group := c.node(leader).Group
+		group.Withdraw()
+		if !group.Report().Primary {
+			c.t.Error("the leader left service although no voter took over")
+		}
+
+		group.Drain()
+		if n := len(c.logged("failed to transfer leadership; the remaining voters must elect a leader")); n != 1 {
+			c.t.Errorf("the transfer failed %d times, want 1", n)
+		}
+	})
+}
+
 // checkStopsPromptly checks that a leader's Close returns as soon as no voter is able to take over.
 // It always waits for the result, because a concurrent second Close would freeze virtual time.
 func (c *cluster) checkStopsPromptly(stopped <-chan error) {
