@@ -25,6 +25,11 @@ linters:
           deny:
             - pkg: github.com/hashicorp/raft
               desc: only the consensus and disk packages may import raft; use consensus.Group
+        upstream:
+          files: ["${config-path}/test/upstream/**"]
+          deny:
+            - pkg: github.com/dengine/dengine
+              desc: the reproductions must show the behaviour of the plain library
         bench:
           files: ["!${config-path}/bench/**"]
           deny:
