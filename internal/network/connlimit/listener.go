@@ -161,15 +161,14 @@ func (l *Listener) Admit(c *Client, owner Owner, from netip.Addr) bool {
 			return true
 		}
 
-		wait := l.evict(c.from, now)
-		if wait == 0 {
+		result, retryAfter := l.evict(c.from, now)
+		if result == evictedOne {
 			replacing = true
 			continue
 		}
 
-		closePending := wait > minIdle // too many evicted connections are still closing
-		shouldWait := closePending || (wait > 0 && l.canWait(c.from, now))
-		if !shouldWait || now.After(deadline) || !l.wait(wait) {
+		shouldWait := result == tooManyClosing || (result == idleTooBriefly && l.canWait(c.from, now))
+		if !shouldWait || now.After(deadline) || !l.wait(retryAfter) {
 			l.warn(tooManyWarning, nil)
 			return false
 		}
@@ -224,7 +223,7 @@ func (l *Listener) Reassign(c *Client, from netip.Addr) bool {
 	fits := l.shares.TryAcquire(from, 1, int64(l.limit))
 	var evicted *Client
 	if !fits {
-		evicted, _ = l.takeOldest(from, timestamp(now))
+		evicted, _, _ = l.takeOldest(from, timestamp(now))
 		if evicted == nil {
 			from = c.from // keep charging the proxy until the caller closes the connection
 		}
@@ -240,30 +239,39 @@ func (l *Listener) Reassign(c *Client, from netip.Addr) bool {
 	return fits || evicted != nil
 }
 
-// evict closes the longest-idle connection to make room for one from the given address, unless too
-// many are already closing. It returns zero on success and a negative duration if no connection is
-// idle. Otherwise, it returns how long Admit should wait for a release before retrying.
-func (l *Listener) evict(from netip.Addr, now time.Time) (wait time.Duration) {
+// An evictResult says whether a connection was evicted, or why not.
+type evictResult int
+
+const (
+	evictedOne     evictResult = iota
+	noneIdle                   // every candidate is serving a request
+	idleTooBriefly             // no candidate has been idle for minIdle yet
+	tooManyClosing             // more than maxClosing evicted connections are still open
+)
+
+// evict closes the longest-idle connection to make room for one from the given address. For
+// idleTooBriefly and tooManyClosing, retryAfter is how long to wait for a release before retrying.
+func (l *Listener) evict(from netip.Addr, now time.Time) (result evictResult, retryAfter time.Duration) {
 	l.mu.Lock()
 	if l.closing > maxClosing {
 		l.mu.Unlock()
-		return admitTimeout
+		return tooManyClosing, admitTimeout
 	}
-	c, wait := l.takeOldest(from, timestamp(now))
+	c, result, retryAfter := l.takeOldest(from, timestamp(now))
 	l.mu.Unlock()
 
-	if c != nil {
+	if result == evictedOne {
 		l.evicted.Add(1)
 		l.warn(tooManyWarning, nil)
 		c.owner.CloseSoon()
 	}
-	return wait
+	return result, retryAfter
 }
 
-// takeOldest marks the longest-idle client as evicted and returns it. If the given address has the
-// most connections, only its own are considered. If no client has been idle for minIdle, it returns
-// nil and a wait as described for evict. l.mu must be held.
-func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.Duration) {
+// takeOldest marks the longest-idle client as evicted and returns it, or nil if there is none to
+// evict. If the given address has the most connections, only its own are considered. The other
+// results are as for evict. l.mu must be held.
+func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, result evictResult, retryAfter time.Duration) {
 	idle := &l.idleAll
 	if l.shares.isHeaviest(from) {
 		idle = &l.idleHeaviest
@@ -280,14 +288,14 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 		}
 		last := len(idle.oldest) - 1
 		if last < 0 {
-			return nil, -1
+			return nil, noneIdle, 0
 		}
 
 		c = idle.oldest[last].client
 		since := idle.oldest[last].since
 		idleTime := time.Duration(now - since)
 		if idleTime < minIdle && c.idleSince.Load() == since {
-			return nil, minIdle - idleTime
+			return nil, idleTooBriefly, minIdle - idleTime
 		}
 
 		idle.oldest = slices.Delete(idle.oldest, last, last+1)
@@ -295,7 +303,7 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 		if idle.matches(c) && c.idleSince.CompareAndSwap(since, gone) {
 			l.closing++
 			l.shares.Release(c.from, 1)
-			return c, 0
+			return c, evictedOne, 0
 		}
 	}
 }
