@@ -156,7 +156,7 @@ func (p *Page) readCounters(now time.Time) counters {
 
 // newState converts a View to the form that the page displays.
 func newState(v *routing.View, conditions []routing.Condition) state {
-	s := state{Kind: v.Kind(), Term: v.Term}
+	s := state{Kind: string(v.Kind()), Term: v.Term}
 	if !v.LeaderSince.IsZero() {
 		s.Since = v.LeaderSince.UnixMilli()
 		s.Gap = milliseconds(v.LeaderGap)

@@ -65,10 +65,14 @@ func (x *exchange) ensureSeq() waitResult {
 		}
 
 		// No session was open, so wait for one.
-		open, changed, deadline := x.proxy.Sessions.WaitState()
-		if open {
+		state, changed, deadline := x.proxy.Sessions.WaitState()
+		if state == session.Open { // opened in the meantime
 			continue
 		}
+		if state == session.Refused || state == session.Off { // send it unnumbered
+			return waitReady
+		}
+
 		_, waited = awaitChan(x, changed, earlier(deadline, x.holding.holdDeadline))
 		if waited == waitExpired { // send it unnumbered, even if the drain timeout has expired
 			return waitReady

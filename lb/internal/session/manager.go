@@ -142,22 +142,16 @@ func (m *Manager) shortenWait() {
 	}
 }
 
-// WaitState tells a write how to proceed after Acquire found no session. If open is true, a session
-// has been opened since. Otherwise the caller should wait on changed until deadline or, if changed
-// is nil, send the write without a sequence number.
-func (m *Manager) WaitState() (open bool, changed <-chan struct{}, deadline time.Time) {
+// WaitState returns the state to a write for which Acquire found no session. In the None and Opening
+// states, the write should wait until changed is closed, but no later than deadline.
+func (m *Manager) WaitState() (state State, changed <-chan struct{}, deadline time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	switch m.state {
-	case Open: // opened since the call to Acquire
-		return true, nil, time.Time{}
-	case Opening:
-		return false, m.changed, m.waitDeadline
-	case None: // the caller noticed the leader before Run did
-		return false, m.changed, time.Now().Add(failureGracePeriod)
+	if m.state == None { // the caller noticed the leader before Run did
+		return None, m.changed, time.Now().Add(failureGracePeriod)
 	}
-	return false, nil, time.Time{}
+	return m.state, m.changed, m.waitDeadline
 }
 
 func (m *Manager) setCurrent(s *session) {
@@ -212,15 +206,15 @@ func (m *Manager) Run(ctx context.Context, closeTimeout time.Duration) {
 	m.close(closeTimeout)
 }
 
-// Status returns the state, the number of open sessions and the number of slots in use.
-func (m *Manager) Status() (state State, open, inUse int) {
+// Status returns the state and the number of slots in use.
+func (m *Manager) Status() (state State, inUse int) {
 	m.mu.Lock()
 	state = m.state
 	m.mu.Unlock()
 	if s := m.current.Load(); s != nil {
-		return state, 1, s.slotsInUse()
+		return state, s.slotsInUse()
 	}
-	return state, 0, 0
+	return state, 0
 }
 
 // step opens or renews the session if it is time to, and returns how long Run can sleep.
@@ -257,7 +251,7 @@ func (m *Manager) step(ctx context.Context, view *routing.View) time.Duration {
 // open asks the cluster for a new session. A failed request may leave an orphaned session behind,
 // which will eventually expire.
 func (m *Manager) open(ctx context.Context, view *routing.View) {
-	state, _, _ := m.Status()
+	state, _ := m.Status()
 	if state != Refused {
 		m.setState(Opening)
 	}

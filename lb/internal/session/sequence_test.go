@@ -48,7 +48,7 @@ func TestConcurrentWritesNeverShareSequenceNumber(t *testing.T) {
 	}
 	wg.Wait()
 
-	if _, _, inUse := m.Status(); inUse != 0 {
+	if _, inUse := m.Status(); inUse != 0 {
 		t.Errorf("%d sequence numbers are still in use after all were released, want 0", inUse)
 	}
 }
