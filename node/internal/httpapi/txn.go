@@ -65,7 +65,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 			conditions++
 			exists, err := o.Bool(name)
 			if exists {
-				c.Summary.Count = 1
+				c.Summary = kv.ExistingKey(kv.AnyRev)
 			}
 			return err
 		}
@@ -81,11 +81,11 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		}
 
 		conditions++
-		c.Summary.Count = 1
-		c.Summary.Rev, err = strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
-		if err != nil || c.Summary.Rev == 0 {
+		rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
+		if err != nil || rev == 0 {
 			return badInput("etag", `%q is not the ETag of a key, such as "\"49\""`, text)
 		}
+		c.Summary = kv.ExistingKey(rev)
 		return nil
 	})
 	if err != nil {
@@ -162,7 +162,7 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	c.Kind = schemas[0].kind
 	t.Changes = append(t.Changes, c)
 	if c.Kind == kv.ChangeTouch { // touching a missing key fails the transaction
-		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.Summary{Count: 1}})
+		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.ExistingKey(kv.AnyRev)})
 	}
 
 	if c.Kind == kv.ChangeAdd { // requires read access because the response reveals the value
@@ -215,11 +215,11 @@ type txnResult struct {
 // txnResponse returns the HTTP status and body for a transaction that the state machine has
 // processed.
 func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
-	numbers := kv.DecodeTxnResponse(result.Response)
 	if result.Failed {
-		return http.StatusPreconditionFailed, failedChecksBody(t, numbers)
+		return http.StatusPreconditionFailed, failedChecksBody(t, kv.DecodeFailedChecks(result.Response))
 	}
 
+	decoded := t.DecodeResults(result.Response)
 	results := make([]txnResult, len(t.Changes))
 	for i, c := range t.Changes {
 		// A transaction's changes are assigned consecutive revisions.
@@ -228,11 +228,9 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 		case kv.ChangePut:
 			results[i].ETag = tag.String()
 		case kv.ChangeAdd:
-			results[i] = txnResult{ETag: tag.String(), Value: strconv.FormatInt(numbers[0], 10)}
-			numbers = numbers[1:]
+			results[i] = txnResult{ETag: tag.String(), Value: strconv.FormatInt(decoded[i].Sum, 10)}
 		case kv.ChangeDeletePrefix:
-			results[i].Deleted = &numbers[0]
-			numbers = numbers[1:]
+			results[i].Deleted = &decoded[i].Deleted
 		}
 	}
 
@@ -242,20 +240,19 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 	return http.StatusOK, mustJSON(json.Marshal(body))
 }
 
-// failedChecksBody returns the body of a 412 response. numbers holds an (index, revision) pair for
-// each failed check.
-func failedChecksBody(t *kv.Txn, numbers []int64) []byte {
+// failedChecksBody returns the body of a 412 response.
+func failedChecksBody(t *kv.Txn, failed []kv.FailedCheck) []byte {
 	b := []byte(`{"error":"` + codePreconditionFailed + `",` +
 		`"message":"nothing was written because these checks failed","failed":[`)
-	for i := 0; i+1 < len(numbers); i += 2 {
+	for i, f := range failed {
 		if i > 0 {
 			b = append(b, ',')
 		}
-		check := t.Checks[numbers[i]]
+		check := t.Checks[f.Index]
 		b = append(b, '{')
 		b = kvjson.AppendField(b, "key", []byte(check.Range.Key))
-		if rev := numbers[i+1]; rev != 0 {
-			b = appendNextField(b, "etag", engine.ETag(rev).AppendTo(nil))
+		if f.Rev != 0 {
+			b = appendNextField(b, "etag", engine.ETag(f.Rev).AppendTo(nil))
 		}
 		b = append(b, '}')
 	}

@@ -30,6 +30,9 @@ type Summary struct {
 	Rev   uint64 // the newest revision among them
 }
 
+// ExistingKey returns the summary of a single key that exists with the given revision.
+func ExistingKey(rev uint64) Summary { return Summary{Count: 1, Rev: rev} }
+
 func (s *Summary) add(other Summary) {
 	s.Count += other.Count
 	s.Rev = max(s.Rev, other.Rev)
@@ -102,7 +105,7 @@ func computeSummary(records []record, children []*page) (s Summary) {
 	}
 
 	for _, r := range records {
-		s.add(Summary{Count: 1, Rev: r.item().Rev})
+		s.add(ExistingKey(r.item().Rev))
 	}
 	return s
 }

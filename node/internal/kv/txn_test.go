@@ -129,13 +129,13 @@ func TestTransactionReturnsResultsOrSaysWhichCheckFailed(t *testing.T) {
 
 	c.Txn.Checks = []kv.Check{{Range: kv.Range{Key: "none"}}, {Range: kv.Range{Key: "p/a"}}}
 	res := f.wantResult(c, kv.StatusPrecondition, false)
-	if diff := cmp.Diff([]int64{1, int64(rev)}, kv.DecodeTxnResponse(res.Response)); diff != "" {
+	if diff := cmp.Diff([]kv.FailedCheck{{Index: 1, Rev: rev}}, kv.DecodeFailedChecks(res.Response)); diff != "" {
 		t.Errorf("response to a transaction whose check failed (-want +got):\n%s", diff)
 	}
 
 	c.Txn.Checks = nil
 	res = f.wantResult(c, kv.StatusOK, false)
-	if diff := cmp.Diff([]int64{-7, 1}, kv.DecodeTxnResponse(res.Response)); diff != "" {
+	if diff := cmp.Diff([]kv.ChangeResult{{Sum: -7}, {Deleted: 1}}, c.Txn.DecodeResults(res.Response)); diff != "" {
 		t.Errorf("response to a successful transaction (-want +got):\n%s", diff)
 	}
 }
