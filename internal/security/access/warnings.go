@@ -16,15 +16,22 @@ type Port struct {
 	RequiresAuth bool
 }
 
-// Warnings returns the issues that need an operator's attention. Each has the form "problem; fix",
-// which the doctor command splits at the first "; ". A warning about an unusable file includes a
-// fix only if the underlying error suggests one.
+// Warnings returns the issues that need an operator's attention. See SplitWarning for their
+// format.
 func (s *Security) Warnings() []string {
 	out := s.Problems()
 	if err := s.Servers.Expiring(); err != nil {
 		out = append(out, strings.Split(err.Error(), "\n")...)
 	}
 	return out
+}
+
+// SplitWarning splits a warning from /status into the problem and its fix. Warnings have the form
+// "problem; fix", like our error messages, and the problem must not contain that separator. A warning
+// about an unusable file has a fix only if the underlying error suggests one.
+func SplitWarning(warning string) (problem, fix string) {
+	problem, fix, _ = strings.Cut(warning, "; ")
+	return problem, fix
 }
 
 // Problems is like Warnings but omits the renewal reminders from certs.Store.Expiring.

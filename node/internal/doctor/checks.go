@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/program/buildinfo"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -334,7 +335,7 @@ func (rs Responses) checkSecurity() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
 	warnings := rs.groupBy(func(m Response) []string { return m.Status.Warnings })
 	for _, w := range slices.Sorted(maps.Keys(warnings)) {
-		problem, fix, _ := strings.Cut(w, "; ")
+		problem, fix := access.SplitWarning(w)
 		c.addFinding(strings.Join(warnings[w], " and ")+": "+problem, "", fix)
 	}
 	return c
