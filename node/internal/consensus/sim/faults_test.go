@@ -156,6 +156,27 @@ type trap struct {
 	released chan struct{}
 }
 
+// setTrap sets a trap for the next occurrence of e. The caller must close released once a node has
+// been caught.
+func (c *cluster) setTrap(e event) *trap {
+	t := &trap{event: e, caught: make(chan int, 1), released: make(chan struct{})}
+	c.trap.Store(t)
+	return t
+}
+
+// awaitCaught waits for t to catch a node and returns the node's host.
+func (c *cluster) awaitCaught(t *trap) int {
+	c.t.Helper()
+	select {
+	case host := <-t.caught:
+		return host
+	case <-time.After(slowLimit):
+		c.trap.Store(nil)
+		c.t.Fatalf("timed out after %v waiting for %s", slowLimit, t.event)
+		return 0
+	}
+}
+
 // onEvent is called when p reaches e. It blocks if a trap is set for that event.
 func (c *cluster) onEvent(e event, p *process) {
 	t := c.trap.Load()
@@ -195,8 +216,7 @@ func (s *schedule) replaceLeader() {
 // for the rest of the same election or append.
 func (s *schedule) injectOnEvent(e event, provoke func()) {
 	provoke()
-	t := &trap{event: e, caught: make(chan int, 1), released: make(chan struct{})}
-	s.trap.Store(t)
+	t := s.setTrap(e)
 
 	var victim int
 	select {
