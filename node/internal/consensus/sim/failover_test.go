@@ -225,49 +225,68 @@ func TestCandidateWithHungDiskCanShutDown(t *testing.T) {
 // towards the lease.
 func TestLeaderGivesUpLeaseWhenItRequestsElection(t *testing.T) {
 	t.Parallel()
-	for _, outage := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
-		run(t, fmt.Sprint("outage=", outage), options{net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
-			old := c.leader()
-			follower := c.followers()[0]
-			absent := c.followers()[1]
 
-			c.partition(absent, old, follower)
-			c.partition(old, follower)
-			c.refuse(old, follower)
-			c.resetFrom(old, follower)
-			time.Sleep(outage)
-			c.heal()
-			c.partition(absent, old, follower)
-
-			var requested atomic.Bool
-			c.setTap(func(r route, data []byte) {
-				if r == (route{old, follower}) && bytes.Contains(data, []byte(`"election"`)) {
-					requested.Store(true)
-				}
-			})
-
-			for range 1000 {
-				group := c.node(old).Group
-				before := group.Report()
-				changed := group.Changed(before.Epoch)
-				time.Sleep(ms) // shorter than both a round trip and the report interval
-				if !requested.Swap(false) {
-					continue
-				}
-
-				if before.Primary {
-					select {
-					case <-changed:
-					case <-time.After(time.Microsecond):
-						c.t.Fatal("the node stopped being primary without signalling a role change")
-					}
-				}
-				if group.Report().Primary {
-					c.t.Fatal("the leader is still primary after requesting an election")
-				}
+	// raft's timers are random, so the leader holds a lease at that moment in only about half of
+	// the runs.
+	const maxRuns, wantChecks = 60, 3
+	checks := 0
+	for i := 0; i < maxRuns && checks < wantChecks; i++ {
+		simulate(t, options{seed: *firstSeed + uint64(i), net: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
+			if c.checkLeaseAfterOutage(c.randDuration(1550*ms, 1750*ms)) {
+				checks++
 			}
 		})
 	}
+
+	if checks < wantChecks {
+		t.Errorf("the primary requested an election in %d of %d runs, want %d", checks, maxRuns, wantChecks)
+	}
+}
+
+// checkLeaseAfterOutage isolates the leader, reconnects it to one follower, and checks that it is
+// not primary after any election request. It reports whether the leader was primary before one.
+func (c *cluster) checkLeaseAfterOutage(outage time.Duration) (hadLease bool) {
+	old := c.leader()
+	follower := c.followers()[0]
+	absent := c.followers()[1]
+
+	c.partition(absent, old, follower)
+	c.partition(old, follower)
+	c.refuse(old, follower)
+	c.resetFrom(old, follower)
+	time.Sleep(outage)
+	c.heal()
+	c.partition(absent, old, follower)
+
+	var requested atomic.Bool
+	c.setTap(func(r route, data []byte) {
+		if r == (route{old, follower}) && bytes.Contains(data, []byte(`"election"`)) {
+			requested.Store(true)
+		}
+	})
+
+	for range 1000 {
+		group := c.node(old).Group
+		before := group.Report()
+		changed := group.Changed(before.Epoch)
+		time.Sleep(ms) // shorter than both a round trip and the report interval
+		if !requested.Swap(false) {
+			continue
+		}
+
+		if before.Primary {
+			hadLease = true
+			select {
+			case <-changed:
+			case <-time.After(time.Microsecond):
+				c.t.Fatal("the node stopped being primary without signalling a role change")
+			}
+		}
+		if group.Report().Primary {
+			c.t.Fatal("the leader is still primary after requesting an election")
+		}
+	}
+	return hadLease
 }
 
 // A leader that has lost its majority requests an election, and its last follower takes part. The

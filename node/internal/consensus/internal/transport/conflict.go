@@ -37,7 +37,8 @@ var ErrConflict = errors.New("the log conflicts with the leader's")
 // entry.
 var errStaleLeader = errors.New("ignoring this leader until a majority accepts its history")
 
-// isStaleLeaderError reports whether err is an errStaleLeader returned by a peer.
+// isStaleLeaderError reports whether err is an errStaleLeader returned by a peer. Errors cross the
+// network as text, so rewording either part would break mixed-version clusters.
 func isStaleLeaderError(err error) bool {
 	return err != nil && strings.HasPrefix(err.Error(), rejectionPrefix+errStaleLeader.Error())
 }

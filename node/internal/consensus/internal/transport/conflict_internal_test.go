@@ -2,10 +2,40 @@ package transport
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/raft"
 )
+
+// Errors cross the network as text, so nodes that run different versions must agree on its start.
+func TestStaleLeaderRejectionKeepsItsText(t *testing.T) {
+	t.Parallel()
+	const onWire = "the member refuses the message: ignoring this leader until a majority accepts its history"
+	received := func(cause error) error {
+		response := make(chan raft.RPCResponse, 1)
+		reject(raft.RPC{RespChan: response}, cause)
+		return errors.New((<-response).Error.Error())
+	}
+
+	state := newTestState(t)
+	uncommittedConflict := &raft.AppendEntriesRequest{
+		RPCHeader: headerFrom("b"), Term: 5, PrevLogEntry: 7, PrevLogTerm: 5, Entries: []*raft.Log{entry(8, 5, "other")},
+	}
+	for _, cause := range []error{errStaleLeader, state.checkHistory(uncommittedConflict)} {
+		err := received(cause)
+		if !strings.HasPrefix(err.Error(), onWire) {
+			t.Errorf("rejection = %q, want prefix %q", err, onWire)
+		}
+		if !isStaleLeaderError(err) {
+			t.Errorf("isStaleLeaderError(%q) = false, want true", err)
+		}
+	}
+
+	if err := received(ErrConflict); isStaleLeaderError(err) {
+		t.Errorf("isStaleLeaderError(%q) = true, want false", err)
+	}
+}
 
 // A freshly started node must detect a diverged history from a leader's message, with no false
 // positives. See newTestState for the contents of its log. In most cases its snapshot ends at index
