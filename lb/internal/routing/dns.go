@@ -45,7 +45,7 @@ func (r *Registry) resolvedBackends() (all []Address) {
 		}
 		if entry.shared {
 			a.Shared = true
-			a.ID = "" // one ID cannot identify several backends
+			a.ConfiguredName = "" // one ID cannot identify several backends
 		}
 		for _, ip := range entry.ips {
 			a.IP = ip

@@ -15,7 +15,7 @@ func testAddr(s string) Address {
 	if !named {
 		name = s
 	}
-	return Address{ID: id, HTTP: name, Health: name + "h"}
+	return Address{ConfiguredName: id, HTTP: name, Health: name + "h"}
 }
 
 // newReport builds a report from the node at addr. role is "leader", "follower", or "lost" for a
@@ -24,7 +24,7 @@ func newReport(addr, id, role string, term uint64, members ...string) nodeReport
 	r := healthcheck.Report{ID: id, Primary: role == "leader", Following: role == "follower", Term: term}
 	for _, m := range members {
 		be := testAddr(m)
-		r.Members = append(r.Members, healthcheck.Member{ID: be.ID, HTTP: be.HTTP, Health: be.Health})
+		r.Members = append(r.Members, healthcheck.Member{ID: be.ConfiguredName, HTTP: be.HTTP, Health: be.Health})
 	}
 	return nodeReport{testAddr(addr), r}
 }

@@ -81,7 +81,7 @@ func TestDeposedLeaderIsIgnored(t *testing.T) {
 // primary, provided that its term is the highest so far.
 func TestLeaderReceivesWritesAsSoonAsItIsElected(t *testing.T) {
 	t.Parallel()
-	a, b := &Backend{Address: Address{ID: "a"}}, &Backend{Address: Address{ID: "b"}}
+	a, b := &Backend{Address: Address{ConfiguredName: "a"}}, &Backend{Address: Address{ConfiguredName: "b"}}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
 		report := healthcheck.Report{Ready: true, Deduplicates: true, Role: role, Term: term, Primary: primary}
 		return Node{Report: report, Up: true, Backend: be}
@@ -156,7 +156,7 @@ func TestBalancerDetectsThatBackendIsNoLongerPrimary(t *testing.T) {
 func readyNodes(n int) []Node {
 	var nodes []Node
 	for i := range n {
-		be := &Backend{Address: Address{ID: fmt.Sprint("n", i)}}
+		be := &Backend{Address: Address{ConfiguredName: fmt.Sprint("n", i)}}
 		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: be})
 	}
 	return nodes

@@ -46,7 +46,7 @@ func ApplyCluster(
 	var members []consensus.Member
 	for _, host := range hosts {
 		members = append(members, consensus.Member{
-			ID:     hostlist.Name(host),
+			Name:   hostlist.Name(host),
 			Raft:   net.JoinHostPort(host, "9081"),
 			HTTP:   net.JoinHostPort(host, "8081"),
 			Health: net.JoinHostPort(host, "10001"),
@@ -61,13 +61,13 @@ func ApplyCluster(
 	node.FutureMembers = members[len(listed):]
 	node.DataDir = cmp.Or(node.DataDir, defaultDataDir)
 
-	host, err := findOwnHost(ctx, hosts, len(listed), node.ID)
+	host, err := findOwnHost(ctx, hosts, len(listed), node.Name)
 	if err != nil {
 		return err
 	}
-	node.ID = hostlist.Name(host)
+	node.Name = hostlist.Name(host)
 
-	self, _ := node.Member(node.ID)
+	self, _ := node.Member(node.Name)
 	return cmp.Or(
 		setListenAddr("raft-listen", &node.RaftListen, self.Raft, isDefault),
 		setListenAddr("http-listen", &ports.Listen, self.HTTP, isDefault),

@@ -107,21 +107,21 @@ func findNode(ctx context.Context, healthAddrs []string, p purpose) (string, err
 	if p == toInspect {
 		at = found.healthAddr
 	} else if !filepath.IsAbs(at) {
-		return "", fmt.Errorf("node %s is running on this host; set --at to the path of its data directory (%s)", found.ID, at)
+		return "", fmt.Errorf("node %s is running on this host; set --at to the path of its data directory (%s)", found.Name, at)
 	}
 
 	// If DENGINE_URL points kv and lock elsewhere, the user probably does not mean the local
 	// cluster.
 	hasURL := os.Getenv("DENGINE_URL") != ""
 	if p == toChange || hasURL {
-		return "", fmt.Errorf("no node specified; to use node %s on this host, add --at %s", found.ID, at)
+		return "", fmt.Errorf("no node specified; to use node %s on this host, add --at %s", found.Name, at)
 	}
 	return at, nil
 }
 
 // localNode is the part of a node's status that findNode needs.
 type localNode struct {
-	ID         string `json:"id"`
+	Name       string `json:"id"`
 	Ready      bool   `json:"ready"`
 	DataDir    string `json:"data_dir"`
 	healthAddr string // the address that responded

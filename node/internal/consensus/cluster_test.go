@@ -33,10 +33,10 @@ func (c *cluster) makeLeader(leader int) {
 	c.T.Helper()
 	// Let the node catch up first. With a shorter log, it would depose the leader only to lose the
 	// election to a third node.
-	harness.Eventually(c.T, c.Configs[leader].ID+" to catch up with the leader", func() error {
+	harness.Eventually(c.T, c.Configs[leader].Name+" to catch up with the leader", func() error {
 		for _, i := range c.Others(leader) {
 			if n := c.Nodes[i]; n.Group.Report().Primary && n.Group.LastIndex() > c.Nodes[leader].Group.LastIndex() {
-				return fmt.Errorf("the leader, %s, still has a longer log", c.Configs[i].ID)
+				return fmt.Errorf("the leader, %s, still has a longer log", c.Configs[i].Name)
 			}
 		}
 		return nil
@@ -50,7 +50,7 @@ func (c *cluster) makeLeader(leader int) {
 func (c *cluster) elect(leader int) {
 	c.T.Helper()
 	var lastAttempt time.Time
-	harness.Eventually(c.T, c.Configs[leader].ID+" to become leader", func() error {
+	harness.Eventually(c.T, c.Configs[leader].Name+" to become leader", func() error {
 		r := c.Nodes[leader].Group.Report()
 		if r.Primary {
 			return nil
@@ -79,7 +79,7 @@ func (c *cluster) remove(i, via int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), harness.WaitTimeout)
 	defer cancel()
-	if err := c.Nodes[via].Group.RemoveMember(ctx, c.Configs[i].ID); err != nil {
+	if err := c.Nodes[via].Group.RemoveMember(ctx, c.Configs[i].Name); err != nil {
 		c.T.Fatal(err)
 	}
 }
@@ -88,7 +88,7 @@ func (c *cluster) remove(i, via int) {
 // status.
 func (c *cluster) waitForMember(i int, voter bool) {
 	c.T.Helper()
-	harness.Eventually(c.T, fmt.Sprintf("%s to be a member with voter=%t", c.Configs[i].ID, voter), func() error {
+	harness.Eventually(c.T, fmt.Sprintf("%s to be a member with voter=%t", c.Configs[i].Name, voter), func() error {
 		for j, n := range c.Nodes {
 			if n == nil {
 				continue
@@ -96,10 +96,10 @@ func (c *cluster) waitForMember(i int, voter bool) {
 
 			found := false
 			for _, m := range c.Role(j, "").Members {
-				found = found || m.ID == c.Configs[i].ID && m.Voter == voter
+				found = found || m.ID == c.Configs[i].Name && m.Voter == voter
 			}
 			if !found {
-				return fmt.Errorf("%s does not list the node with the expected voting status", c.Configs[j].ID)
+				return fmt.Errorf("%s does not list the node with the expected voting status", c.Configs[j].Name)
 			}
 			if r := c.Role(i, ""); !r.Ready {
 				return fmt.Errorf("not ready: %+v", r)
@@ -162,7 +162,7 @@ func (c *cluster) wantStillPrimary(i int, term uint64) {
 	c.T.Helper()
 	report := c.Nodes[i].Group.Report()
 	if !report.Primary {
-		c.T.Fatalf("%s is no longer the primary: %+v", c.Configs[i].ID, report)
+		c.T.Fatalf("%s is no longer the primary: %+v", c.Configs[i].Name, report)
 	}
 	if report.Term != term {
 		c.T.Fatalf("leader's term = %d, want it unchanged at %d", report.Term, term)

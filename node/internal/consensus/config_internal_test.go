@@ -12,8 +12,8 @@ import (
 func TestConfigFillsInDefaultsAndRejectsInvalidValues(t *testing.T) {
 	t.Parallel()
 	good := DefaultConfig()
-	good.ID, good.DataDir = "n1", "d"
-	good.InitialCluster = []Member{{ID: "n1", Raft: "h:1"}}
+	good.Name, good.DataDir = "n1", "d"
+	good.InitialCluster = []Member{{Name: "n1", Raft: "h:1"}}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestConfigFillsInDefaultsAndRejectsInvalidValues(t *testing.T) {
 		"disk timeout is 0s":         func(c *Config) { c.DiskTimeout = 0 },
 		"idempotency window is -1ns": func(c *Config) { c.IdempotencyWindow = -1 },
 		"max value bytes is 0":       func(c *Config) { c.MaxValueBytes = 0 },
-		"start from DefaultConfig":   func(c *Config) { *c = Config{ID: c.ID, DataDir: c.DataDir, InitialCluster: c.InitialCluster} },
+		"start from DefaultConfig":   func(c *Config) { *c = Config{Name: c.Name, DataDir: c.DataDir, InitialCluster: c.InitialCluster} },
 	} {
 		bad := good
 		modify(&bad)

@@ -59,5 +59,6 @@
 // # Terminology
 //
 // A member is a data directory. Its member id is random and serves as its Raft server id. Operators
-// use its name instead, such as n1. Config.ID, Member.ID and healthcheck.Member.ID are all names.
+// use its name instead, such as n1. Internal code calls these ID and Name. The settings, the JSON
+// formats and the public packages use "id" for the name and "member" for the member id.
 package consensus

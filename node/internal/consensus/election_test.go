@@ -57,7 +57,7 @@ func TestFollowerRejectsElectionProposalFromOldTerm(t *testing.T) {
 	l := c.Leader()
 	follower := c.Nodes[c.Others(l)[0]].Group
 
-	supports, err := follower.RequestSupport(c.Configs[l].ID, follower.Term()-1)
+	supports, err := follower.RequestSupport(c.Configs[l].Name, follower.Term()-1)
 	if err != nil {
 		t.Fatalf("election proposal from the previous term failed: %v", err)
 	}
@@ -65,7 +65,7 @@ func TestFollowerRejectsElectionProposalFromOldTerm(t *testing.T) {
 		t.Error("the follower agreed to an election that was proposed in an old term, want it to refuse")
 	}
 
-	supports, err = follower.RequestSupport(c.Configs[l].ID, follower.Term())
+	supports, err = follower.RequestSupport(c.Configs[l].Name, follower.Term())
 	if err != nil {
 		t.Fatalf("election proposal from the current term failed: %v", err)
 	}
@@ -81,7 +81,7 @@ func TestElectionIsNotCalledIfLeaderOrTermHasChanged(t *testing.T) {
 	c := startCluster(t, 3, clustertest.Timeouts2s)
 	l := c.Leader()
 	f := c.Others(l)[0]
-	leader, term := c.Configs[l].ID, c.Nodes[l].Group.Report().Term
+	leader, term := c.Configs[l].Name, c.Nodes[l].Group.Report().Term
 
 	for _, tc := range []struct {
 		name   string
@@ -89,8 +89,8 @@ func TestElectionIsNotCalledIfLeaderOrTermHasChanged(t *testing.T) {
 		leader string
 		term   uint64
 	}{
-		{"called on the leader", l, c.Configs[f].ID, term},
-		{"wrong leader", f, c.Configs[f].ID, term},
+		{"called on the leader", l, c.Configs[f].Name, term},
+		{"wrong leader", f, c.Configs[f].Name, term},
 		{"earlier term", f, leader, term - 1},
 		{"later term", f, leader, term + 1},
 	} {
@@ -177,7 +177,7 @@ func TestTimeoutNowFromNonLeaderIsRejected(t *testing.T) {
 	term := c.Nodes[l].Group.Report().Term
 	target, former := c.Others(l)[0], c.Others(l)[1]
 
-	if err := c.Nodes[former].Group.SendTimeoutNow(c.Configs[target].ID); err == nil {
+	if err := c.Nodes[former].Group.SendTimeoutNow(c.Configs[target].Name); err == nil {
 		t.Error("TimeoutNow from a non-leader was accepted, want an error")
 	}
 	clustertest.Never(t, 500*time.Millisecond, "TimeoutNow from a non-leader triggered an election", func() bool {

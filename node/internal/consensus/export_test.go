@@ -36,7 +36,7 @@ func (g *Group) Demote(id string) error {
 // CallElection starts an election as if the leader had crashed, provided that the node is following
 // that leader in that term. It reports whether an election was started.
 func (g *Group) CallElection(leader string, term uint64) bool {
-	crashed := peer.Process{Member: string(g.memberID(leader)), Incarnation: "ended"}
+	crashed := peer.Process{ID: string(g.memberID(leader)), Incarnation: "ended"}
 	return g.components().elections.Campaign(election.Suspicion{Leader: crashed, Term: term, Since: time.Now()})
 }
 
@@ -207,8 +207,8 @@ func (g *Group) AsFakePeer() FakePeer {
 	return FakePeer{
 		Cluster:     identity.Cluster,
 		Key:         identity.Key,
-		ID:          identity.Member,
-		Name:        g.cfg.ID,
+		ID:          identity.ID,
+		Name:        g.cfg.Name,
 		Incarnation: g.joiner.Incarnation,
 		Address:     g.joiner.Local.Address(),
 		port:        g.port,
@@ -229,7 +229,7 @@ func (f FakePeer) Listen(t *testing.T, addr string, to *Group) FakePeer {
 		Listen:       addr,
 		Incarnation:  f.Incarnation,
 		Incarnations: incarnations,
-		Node:         fakeNode{f, to.cfg.ID},
+		Node:         fakeNode{f, to.cfg.Name},
 		Timeout:      time.Minute,
 		Handlers:     func() *peer.Handlers { return nil },
 		OnOlderCopy:  func(error) {},
@@ -255,7 +255,7 @@ func (f FakePeer) Listen(t *testing.T, addr string, to *Group) FakePeer {
 // Send sends one of the messages listed in peer/DESIGN.md. It returns an error if the node rejects
 // it.
 func (f FakePeer) Send(t *testing.T, to *Group, message string) error {
-	id := to.dir.Identity().Member
+	id := to.dir.Identity().ID
 	switch {
 	case message == "Q":
 		_, err := f.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.WaitTimeout)
@@ -320,7 +320,7 @@ func (n fakeNode) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 // connection is closed.
 func (f FakePeer) DialLiveness(t *testing.T, to *Group) (awaitClose func() error) {
 	t.Helper()
-	conn, err := f.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().Member)
+	conn, err := f.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().ID)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 func (g *Group) Members() healthcheck.Membership {
 	r := g.Report()
 	c := g.running.Load() // non-nil if r says that we are the leader
-	out := healthcheck.Membership{Node: g.cfg.ID, Cluster: r.Cluster, Term: r.Term, Reason: r.Reason}
+	out := healthcheck.Membership{Node: g.cfg.Name, Cluster: r.Cluster, Term: r.Term, Reason: r.Reason}
 
 	for _, m := range r.Members {
 		if m.ID == r.Leader.ID {

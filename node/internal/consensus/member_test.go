@@ -19,7 +19,7 @@ func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 
 	release := c.Nodes[slow].Group.HoldApply()
 	defer release()
-	if err := c.Nodes[l].Group.Demote(c.Configs[slow].ID); err != nil {
+	if err := c.Nodes[l].Group.Demote(c.Configs[slow].Name); err != nil {
 		t.Fatal(err)
 	}
 	for k := range 10 {
@@ -28,7 +28,7 @@ func TestLearnerIsNotPromotedUntilCaughtUp(t *testing.T) {
 
 	voter := func(i int) bool {
 		for _, m := range c.Role(l, "").Members {
-			if m.ID == c.Configs[i].ID {
+			if m.ID == c.Configs[i].Name {
 				return m.Voter
 			}
 		}

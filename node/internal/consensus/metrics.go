@@ -18,7 +18,7 @@ func (g *Group) Collect(out metric.Sink) {
 
 	r := g.Report()
 	for _, m := range r.Members {
-		if r.Role != healthcheck.RoleLeader || m.ID == g.cfg.ID {
+		if r.Role != healthcheck.RoleLeader || m.ID == g.cfg.Name {
 			continue
 		}
 

@@ -36,7 +36,7 @@ type rejection struct {
 func (g *Group) rejectDataDir(cause error) {
 	g.rejectOnce.Do(func() {
 		r := rejection{
-			Member:      g.dir.Identity().Member,
+			Member:      g.dir.Identity().ID,
 			Incarnation: g.port.Incarnation,
 			OlderCopy:   errors.Is(cause, peer.ErrOlderCopy),
 		}
@@ -63,7 +63,7 @@ func (g *Group) checkRejection() error {
 	}
 
 	// The directory has since been recovered and now belongs to a different member.
-	if r.Member != g.dir.Identity().Member {
+	if r.Member != g.dir.Identity().ID {
 		return nil
 	}
 	// The older copy has since been overwritten by another, leaving only rejectionFile behind.

@@ -42,7 +42,7 @@ func (g *Group) probeMembers() map[string]string {
 	var wg sync.WaitGroup
 	out := make(map[string]string)
 	for _, m := range g.role.Report().Members {
-		if m.ID == g.cfg.ID {
+		if m.ID == g.cfg.Name {
 			continue
 		}
 		wg.Go(func() {

@@ -134,7 +134,7 @@ func TestFollowerRejectsEntryFromNewerVersion(t *testing.T) {
 	term, last := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex()
 	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
 	harness.Eventually(t, "the follower to report that its version is too old", func() error {
-		err := c.Nodes[l].Group.Send(c.Configs[f].ID, &raft.AppendEntriesRequest{
+		err := c.Nodes[l].Group.Send(c.Configs[f].Name, &raft.AppendEntriesRequest{
 			RPCHeader: c.Nodes[l].Group.RPCHeader(), Term: term, PrevLogEntry: last, PrevLogTerm: term,
 			Entries: []*raft.Log{{Index: last + 1, Term: term, Data: entry}},
 		}, nil)

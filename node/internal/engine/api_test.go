@@ -25,7 +25,7 @@ func TestKeysCanBeWrittenReadAndDeleted(t *testing.T) {
 
 	for i := range c.Nodes {
 		resp := c.Do("GET", c.API(i, "/kv/username"), "", "Dengine-Min-Index: "+post.Header.Get("Dengine-Index"))
-		id := c.Configs[i].ID
+		id := c.Configs[i].Name
 		wantStatus(t, "GET on "+id, resp, 200, "")
 		wantBody(t, "GET on "+id, resp, `{"value":"alice"}`)
 		wantHeader(t, "GET on "+id, resp, "ETag", post.Header.Get("ETag"))
@@ -42,7 +42,7 @@ func TestKeysCanBeWrittenReadAndDeleted(t *testing.T) {
 	wantBody(t, "DELETE", del, "{}")
 	for i := range c.Nodes {
 		resp := c.Do("GET", c.API(i, "/kv/username"), "", "Dengine-Min-Index: "+del.Header.Get("Dengine-Index"))
-		wantStatus(t, "GET after DELETE on "+c.Configs[i].ID, resp, 404, "key_not_found")
+		wantStatus(t, "GET after DELETE on "+c.Configs[i].Name, resp, 404, "key_not_found")
 	}
 	wantStatus(t, "DELETE of a missing key", c.Do("DELETE", c.API(leader, "/kv/username"), ""), 200, "")
 
@@ -52,7 +52,7 @@ func TestKeysCanBeWrittenReadAndDeleted(t *testing.T) {
 	resp := c.Do("PUT", c.API(follower, "/kv/a"), "x", c.OpenSession(leader), "Dengine-Sequence: 1")
 	wantStatus(t, "session write on a follower", resp, 503, "not_leader")
 	wantHeader(t, "session write on a follower", resp, "Dengine-Outcome", "not-applied")
-	hint := fmt.Sprintf(`"leader":{"id":%q,"http":%q}`, c.Configs[leader].ID, c.Member(leader).HTTP)
+	hint := fmt.Sprintf(`"leader":{"id":%q,"http":%q}`, c.Configs[leader].Name, c.Member(leader).HTTP)
 	if !strings.Contains(resp.Body, hint) {
 		t.Errorf("session write on a follower: body = %s, want it to contain %s", resp.Body, hint)
 	}

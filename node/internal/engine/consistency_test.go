@@ -35,9 +35,9 @@ func TestMultiKeyReadsAreLinearizable(t *testing.T) {
 		read := multiKeyReads[i%2]
 		for j := range c.Nodes {
 			resp := read(c, j, "")
-			mustSucceed(t, "read on "+c.Configs[j].ID, resp)
+			mustSucceed(t, "read on "+c.Configs[j].Name, resp)
 			if strings.Count(resp.Body, want) != 2 {
-				t.Fatalf("read on %s: body = %s, want %s for both keys", c.Configs[j].ID, resp.Body, want)
+				t.Fatalf("read on %s: body = %s, want %s for both keys", c.Configs[j].Name, resp.Body, want)
 			}
 		}
 	}
@@ -53,7 +53,7 @@ func TestMultiKeyReadsRespectConsistencyLevel(t *testing.T) {
 	for i := range c.Nodes {
 		for _, read := range multiKeyReads {
 			resp := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
-			desc := "read with Dengine-Min-Index on " + c.Configs[i].ID
+			desc := "read with Dengine-Min-Index on " + c.Configs[i].Name
 			wantStatus(t, desc, resp, 200, "")
 			if want := `"value":"1"`; !strings.Contains(resp.Body, want) {
 				t.Errorf("%s: body = %s, want it to contain %s", desc, resp.Body, want)

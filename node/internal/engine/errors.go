@@ -39,5 +39,5 @@ var (
 // Explain formats an error message for clients by appending the node's name, its term and the cause
 // to msg.
 func (n *Node) Explain(msg string, cause error) string {
-	return fmt.Sprintf("%s (node %s, term %d: %v)", msg, n.cfg.ID, n.Group.Term(), cause)
+	return fmt.Sprintf("%s (node %s, term %d: %v)", msg, n.cfg.Name, n.Group.Term(), cause)
 }

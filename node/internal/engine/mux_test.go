@@ -104,7 +104,7 @@ func TestWritesInSessionCanShareMultiplexedConnection(t *testing.T) {
 		desc := fmt.Sprint("write ", id)
 		wantStatus(t, desc, resp, 200, "")
 		wantHeader(t, desc, resp, "Dengine-Sequence", fmt.Sprint(id+1))
-		wantHeader(t, desc, resp, "Dengine-Node", c.Configs[leader].ID)
+		wantHeader(t, desc, resp, "Dengine-Node", c.Configs[leader].Name)
 		seen[id] = resp
 	}
 	if len(seen) != writes {

@@ -18,7 +18,7 @@ func TestScanNeverSeesOlderDataAfterSwitchingNodes(t *testing.T) {
 		first := c.getPage(l, "prefix=s/&limit=1&consistency=eventual")
 		for _, f := range c.Others(l) {
 			p := c.getPage(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
-			id := c.Configs[f].ID
+			id := c.Configs[f].Name
 			if len(p.Items) != 1 {
 				t.Fatalf("second page on %s has %d items, want 1", id, len(p.Items))
 			}

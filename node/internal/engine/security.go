@@ -27,7 +27,7 @@ func (c Config) securitySettings(httpListen string) access.Settings {
 		Tokens:            c.Tokens,
 		NoInsecureWarning: c.NoInsecureWarning,
 		Kind:              certs.Node,
-		Name:              c.ID,
+		Name:              c.Name,
 		ExtraWarnings:     plaintextWarnings,
 		// The health port is omitted because it is read-only and does not expose any keys.
 		Ports: func(s *access.Security) []access.Port {

@@ -20,11 +20,11 @@ import (
 func TestLeaderlessNodeDropsWriteWhenClientDisconnects(t *testing.T) {
 	t.Parallel()
 	raft := harness.FreePorts(t, 2)
-	members := []consensus.Member{{ID: "n1", Raft: raft[0]}, {ID: "n2", Raft: raft[1]}}
+	members := []consensus.Member{{Name: "n1", Raft: raft[0]}, {Name: "n2", Raft: raft[1]}}
 	var nodes []*server.Server
 	for _, m := range members {
 		cfg := engine.DefaultConfig()
-		cfg.ID = m.ID
+		cfg.Name = m.Name
 		cfg.DataDir = t.TempDir()
 		cfg.RaftListen = m.Raft
 		cfg.InitialCluster = members

@@ -26,10 +26,10 @@ func TestHandlerIsSkippedIfClientDisconnects(t *testing.T) {
 	}
 
 	cfg := engine.DefaultConfig()
-	cfg.ID = "n1"
+	cfg.Name = "n1"
 	cfg.DataDir = t.TempDir()
 	cfg.RaftListen = "127.0.0.1:0"
-	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
 	s, err := server.Open(cfg, server.Config{Listen: "127.0.0.1:0", Connections: 10, Setup: func(s *server.Server) {
 		handler := func(*txn.Tx, http.ResponseWriter, *http.Request) {}
 		s.Routes.HandleTx("POST /order", handler, []func(http.Handler) http.Handler{wait})

@@ -55,8 +55,8 @@ func startHangingNode(t *testing.T) *hangingNode {
 	}
 
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
-	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
-	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.Name, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
+	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = "127.0.0.1:0", ""
 	ports.Setup = func(s *server.Server) {
 		s.Routes.SetTxTimeout(time.Second)

@@ -28,8 +28,8 @@ func TestServerCleansUpIfItsPortIsInUse(t *testing.T) {
 	defer taken.Close()
 
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
-	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
-	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.Name, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
+	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = taken.Addr().String(), harness.FreePorts(t, 1)[0]
 	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
 		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
@@ -50,8 +50,8 @@ func TestServerCleansUpIfItsPortIsInUse(t *testing.T) {
 func TestDisallowedHostHeaderIsRejected(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
-	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
-	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.Name, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
+	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen, ports.AllowedHosts = "127.0.0.1:0", "127.0.0.1:0", []string{"n1.test"}
 	s, err := server.Open(cfg, ports, nil)
 	if err != nil {
@@ -90,7 +90,7 @@ func TestWarnsAboutExposedPortsWithoutTLS(t *testing.T) {
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		cfg := engine.DefaultConfig()
-		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
+		cfg.Name, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{Name: "n1", Raft: "127.0.0.1:1"}}
 		cfg.RaftListen, cfg.AdminListen, cfg.NoInsecureWarning = tt.raft, tt.admin, tt.suppressWarning
 		ports := server.Config{Listen: tt.api, HealthListen: tt.health, Connections: 1, AllowedHosts: []string{"n1.example"}}
 		s, err := server.Open(cfg, ports, zap.New(core))

@@ -148,7 +148,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	security := s.Node.Security()
 	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.AllowedHosts}
 	nodeConfig := s.Node.Config()
-	self, _ := nodeConfig.Member(nodeConfig.ID)
+	self, _ := nodeConfig.Member(nodeConfig.Name)
 	validate.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
 	validate.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
 

@@ -227,7 +227,7 @@ func TestElectionStartsEvenIfVotersRespondSlowly(t *testing.T) {
 		longElectionTimeout(cfg)
 		cfg.RPCTimeout = 2 * time.Second
 		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timer fires during the first poll
-		if cfg.ID == nodeName(voter) {
+		if cfg.Name == nodeName(voter) {
 			cfg.HeartbeatTimeout = 2 * time.Second // keeps raft in the follower state
 		}
 	}
@@ -344,7 +344,7 @@ func TestVotersWaitForCandidateWithSlowDisk(t *testing.T) {
 	const fsync = 4 * time.Second // upper bound on raft's first timeout after startup
 	tune := func(cfg *engine.Config) {
 		tolerateHungDisks(cfg)
-		if cfg.ID == nodeName(candidate) {
+		if cfg.Name == nodeName(candidate) {
 			longElectionTimeout(cfg) // keep its first candidacy from timing out
 		}
 	}

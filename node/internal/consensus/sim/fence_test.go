@@ -92,8 +92,8 @@ func (c *cluster) trialRestore(host int, saved []byte) {
 	c.logf("restore a backup at the address of %s", nodeName(host))
 	c.removeDataDir(host)
 	cfg := &c.hosts[host].config
-	cfg.ID = "trial"
-	cfg.InitialCluster = []consensus.Member{{ID: cfg.ID, Raft: hostAddr(host, raftPort)}}
+	cfg.Name = "trial"
+	cfg.InitialCluster = []consensus.Member{{Name: cfg.Name, Raft: hostAddr(host, raftPort)}}
 	cfg.FutureMembers = nil
 
 	_, err := recovery.Restore(c.prepareProcess(host), bytes.NewReader(saved), nil)

@@ -42,7 +42,7 @@ func TestEveryNodeListsAllMembers(t *testing.T) {
 			}
 
 			for j, m := range list.Members {
-				got := consensus.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+				got := consensus.Member{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 				if diff := cmp.Diff(c.hosts[j].config.InitialCluster[j], got); diff != "" {
 					c.t.Errorf("member listed by %s (-want +got):\n%s", nodeName(i), diff)
 				}

@@ -64,7 +64,7 @@ func (p *probe) WrapLog(dir *datadir.Dir, log storage.LogDisk) storage.LogDisk {
 	}
 
 	p.withLock(func() {
-		p.member = p.ledger.memberFor(raft.ServerID(identity.Member))
+		p.member = p.ledger.memberFor(raft.ServerID(identity.ID))
 		p.member.name = identity.Name
 		lost := p.ledger.opened(p.member, found)
 		if !p.invariants.dirSwapped[p.process.host] {

@@ -49,7 +49,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 		live, err := e.dialLeader(ctx, leader)
 		switch {
 		case errors.Is(err, syscall.ECONNREFUSED): // the leader exited before we could connect
-			live = e.checkForCrash(ctx, &livenessConn{process: peer.Process{Member: leader}})
+			live = e.checkForCrash(ctx, &livenessConn{process: peer.Process{ID: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
 			e.cfg.Logger.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
@@ -89,7 +89,7 @@ func (e *Elections) awaitDisconnect(ctx context.Context, live *livenessConn) boo
 	e.HasLivenessConn.Store(true)
 	defer e.HasLivenessConn.Store(false)
 
-	for e.followedLeader() == live.process.Member {
+	for e.followedLeader() == live.process.ID {
 		select {
 		case <-closed:
 			return true
@@ -117,12 +117,12 @@ func (e *Elections) checkForCrash(ctx context.Context, old *livenessConn) *liven
 	term := e.raft.CurrentTerm()
 	for backoff := minProbeBackoff; ctx.Err() == nil; backoff = min(2*backoff, maxProbeBackoff) {
 		s := Suspicion{Leader: leader, Term: term, Since: clock.Now(), isCrash: true}
-		if e.followedLeader() != leader.Member || e.raft.CurrentTerm() != term {
+		if e.followedLeader() != leader.ID || e.raft.CurrentTerm() != term {
 			return nil
 		}
 
 		// Redial the same address, since the member's name might also resolve to a different host.
-		live, err := e.dialLiveness(ctx, leader.Member, old.addr)
+		live, err := e.dialLiveness(ctx, leader.ID, old.addr)
 		if err == nil {
 			if live.process == leader || leader.Incarnation == "" {
 				return live
@@ -153,7 +153,7 @@ func (e *Elections) dialLiveness(ctx context.Context, id, addr string) (*livenes
 	if err != nil {
 		return nil, err
 	}
-	process := peer.Process{Member: id, Incarnation: conn.Reply.Incarnation}
+	process := peer.Process{ID: id, Incarnation: conn.Reply.Incarnation}
 	return &livenessConn{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 

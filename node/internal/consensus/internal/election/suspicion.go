@@ -20,7 +20,7 @@ import (
 // the node loses and tries again, because raft treats EndCandidacy as contact with a leader, so
 // Campaign raises a new one.
 type Suspicion struct {
-	// Leader is the suspected leader. Member is empty if there is no known leader, and Incarnation
+	// Leader is the suspected leader. ID is empty if there is no known leader, and Incarnation
 	// is only set for a crash.
 	Leader peer.Process
 	Term   uint64    // the suspected leader's term
@@ -40,7 +40,7 @@ var (
 // newSuspicion returns a suspicion about the given leader in the current term. leader is empty if
 // there is no known leader.
 func (e *Elections) newSuspicion(leader string, since time.Time, cause error) Suspicion {
-	return Suspicion{Leader: peer.Process{Member: leader}, Term: e.raft.CurrentTerm(), Since: since, cause: cause}
+	return Suspicion{Leader: peer.Process{ID: leader}, Term: e.raft.CurrentTerm(), Since: since, cause: cause}
 }
 
 // suspectNoLeader raises a suspicion if raft has no known leader.
@@ -87,7 +87,7 @@ func (e *Elections) stillHolds(s *Suspicion) bool {
 		return false
 	}
 	leader, lastHeard, isVoter := e.leaderContact()
-	if !isVoter || string(leader) != s.Leader.Member || lastHeard.After(s.Since) {
+	if !isVoter || string(leader) != s.Leader.ID || lastHeard.After(s.Since) {
 		return false
 	}
 
@@ -136,6 +136,6 @@ func (e *Elections) followedLeader() string {
 
 // logFor returns a logger annotated with the suspicion's leader, term and cause.
 func (e *Elections) logFor(s Suspicion) *zap.Logger {
-	leader := e.replica.NameOf(raft.ServerID(s.Leader.Member))
+	leader := e.replica.NameOf(raft.ServerID(s.Leader.ID))
 	return e.cfg.Logger.With(zap.String("leader", leader), zap.Uint64("term", s.Term), zap.NamedError("cause", s.cause))
 }

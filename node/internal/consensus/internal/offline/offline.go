@@ -38,7 +38,7 @@ func WriteInitialState(d *datadir.Dir, m *kv.Machine, attrs membership.Attribute
 		return err
 	}
 
-	self := membership.Server{ID: d.Identity().Member, Attributes: attrs}
+	self := membership.Server{ID: d.Identity().ID, Attributes: attrs}
 	members := raft.Configuration{Servers: []raft.Server{
 		{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())},
 	}}

@@ -93,7 +93,7 @@ func (p *Port) Recheck() {
 		if c.responding.Load() {
 			continue // serveRPCs checks the sender after responding
 		}
-		if group.process.Member != "" && p.Node.Excludes(group.process.Member) {
+		if group.process.ID != "" && p.Node.Excludes(group.process.ID) {
 			c.raw.Close()
 		}
 	}

@@ -384,7 +384,7 @@ func (p *Port) Close() error {
 
 // Process identifies one run of a member. Its Incarnation changes with every restart.
 type Process struct {
-	Member      string // member ID
+	ID          string // member ID
 	Incarnation string // see Config.Incarnation
 }
 
@@ -417,7 +417,7 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 		return net.ErrClosed
 	case group.kind != 0 && count >= maxStreams:
 		return fmt.Errorf("member %s has reached the limit of %d open connections of kind %q",
-			group.process.Member, maxStreams, group.kind)
+			group.process.ID, maxStreams, group.kind)
 	}
 	p.inbound[c] = group
 	return nil
@@ -431,7 +431,7 @@ func (p *Port) HasRaftStreamsFrom(peer Process) bool {
 	defer p.mu.Unlock()
 
 	for _, group := range p.inbound {
-		sameMember := peer.Member == "" || peer.Member == group.process.Member
+		sameMember := peer.ID == "" || peer.ID == group.process.ID
 		sameIncarnation := peer.Incarnation == "" || peer.Incarnation == group.process.Incarnation
 		if group.kind == StreamRaft && sameMember && sameIncarnation {
 			return true

@@ -168,7 +168,7 @@ func TestIncomingRaftConnectionsAreTrackedUntilClosed(t *testing.T) {
 	}
 
 	peer := Process{"b", "2"}
-	anyIncarnation := Process{Member: peer.Member}
+	anyIncarnation := Process{ID: peer.ID}
 	check := func(when string, from Process, want bool) {
 		t.Helper()
 		if got := a.HasRaftStreamsFrom(from); got != want {

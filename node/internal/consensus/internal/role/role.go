@@ -163,7 +163,7 @@ func (r *Reporter) buildReport(now time.Time) healthcheck.Report {
 	identity := r.Dir.Identity()
 	out := healthcheck.Report{
 		ID:          r.Name,
-		Member:      identity.Member,
+		Member:      identity.ID,
 		Cluster:     identity.Cluster,
 		After:       identity.PredecessorIDs(),
 		Generation:  identity.Generation,

@@ -9,7 +9,7 @@ func (t *Transport) entriesFor(peer raft.ServerID, args *raft.AppendEntriesReque
 	if r == nil {
 		return args.Entries, nil
 	}
-	entries := extendBatch(args.Entries, args.Term, r.LastIndex(), t.cfg.MaxBytes, t.cfg.Log.GetLog)
+	entries := extendBatch(args.Entries, args.Term, r.LastIndex(), t.cfg.MaxBytes, t.cfg.RaftLog.GetLog)
 	return withhold(peer, entries, r.CommitIndex())
 }
 

@@ -153,7 +153,7 @@ func digest(e *raft.Log) []byte {
 // attachPrevDigest adds the digest of the preceding entry to req. Pipelined appends don't need one,
 // because raft only opens a pipeline after the follower has accepted a regular append.
 func (t *Transport) attachPrevDigest(req *raft.AppendEntriesRequest) {
-	if previous := findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}); previous != nil {
+	if previous := findEntry(t.cfg.RaftLog, entryID{req.PrevLogEntry, req.PrevLogTerm}); previous != nil {
 		appendMeta{prevDigest: digest(previous)}.attachTo(req)
 	}
 }

@@ -37,7 +37,7 @@ func TestAppendReturnsOnlyAfterLeaderHasStoredEntries(t *testing.T) {
 	defer release()
 	trans := New(f.leader, Config{
 		Raft: noRaft, Self: "b", MemberName: idAsName, PeerProgress: NewPeerProgress(),
-		Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
+		RaftLog: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Log: zap.NewNop(),
 	})
 
 	done := make(chan error, 1)

@@ -31,7 +31,7 @@ func (t *Transport) admit(rpc raft.RPC) bool {
 		t.staleLeader.Store(leadership{raft.ServerID(req.ID), req.Term})
 	}
 
-	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", state.term), zap.Error(err))
+	t.cfg.Log.Warn("message rejected", zap.String("from", from), zap.Uint64("term", state.term), zap.Error(err))
 	t.cfg.PeerProgress.recordRejected(err)
 	reject(rpc, err)
 	return false
@@ -39,13 +39,13 @@ func (t *Transport) admit(rpc raft.RPC) bool {
 
 // localState captures the state that incoming messages are validated against.
 func (t *Transport) localState() localState {
-	state := localState{self: t.cfg.Self, log: t.cfg.Log, scratch: &t.scratch}
+	state := localState{self: t.cfg.Self, log: t.cfg.RaftLog, scratch: &t.scratch}
 	state.staleLeader, _ = t.staleLeader.Load().(leadership)
 	if r := t.cfg.Raft(); r != nil {
 		// Read the commit index before the term, so that any leader of that term is guaranteed to
 		// have those entries.
 		state.commit = r.CommitIndex()
-		state.snapshot.index, state.snapshot.term = t.cfg.Log.SnapshotEnd()
+		state.snapshot.index, state.snapshot.term = t.cfg.RaftLog.SnapshotEnd()
 		state.commit = max(state.commit, state.snapshot.index) // raft's commit index is 0 after a restart
 
 		// Read the term before the leader, because raft clears the leader before changing the term.
@@ -103,7 +103,7 @@ func (t *Transport) checkResponse(from raft.ServerID, sentTerm, responseTerm uin
 	}
 	err = checkTerm(sentTerm, responseTerm)
 	if err != nil {
-		t.cfg.Logger.Warn("response rejected",
+		t.cfg.Log.Warn("response rejected",
 			zap.String("from", t.cfg.MemberName(from)), zap.Uint64("term", sentTerm), zap.Error(err))
 	}
 	return err

@@ -79,7 +79,7 @@ func FuzzRaftRPC(f *testing.F) {
 	})
 	tr := New(inner, Config{
 		Raft: noRaft, Self: "a", MemberName: idAsName, PeerProgress: NewPeerProgress(),
-		Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop(),
+		RaftLog: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Log: zap.NewNop(),
 	})
 	f.Cleanup(func() { tr.Close() })
 

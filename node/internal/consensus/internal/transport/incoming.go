@@ -47,7 +47,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 // handleAppend passes an append to raft. The append is not recorded as received until raft accepts
 // it, which won't happen while raft is blocked on the disk.
 func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
-	if len(req.Entries) > 0 && t.cfg.Log.LowOnSpace() { // the leader will resend the entries
+	if len(req.Entries) > 0 && t.cfg.RaftLog.LowOnSpace() { // the leader will resend the entries
 		reject(rpc, storage.ErrNoSpace)
 		return
 	}

@@ -26,7 +26,7 @@ func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotReques
 
 	r := t.cfg.Raft()
 	last := entryID{req.LastLogIndex, req.LastLogTerm}
-	redundant := last.index <= r.AppliedIndex() || findEntry(t.cfg.Log, last) != nil
+	redundant := last.index <= r.AppliedIndex() || findEntry(t.cfg.RaftLog, last) != nil
 	if !redundant {
 		t.install(rpc, req)
 		return
@@ -61,7 +61,7 @@ func (t *Transport) stripAppliedEntries(req *raft.AppendEntriesRequest) {
 	if req.PrevLogEntry == 0 || req.PrevLogEntry > applied {
 		return
 	}
-	if findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}) != nil {
+	if findEntry(t.cfg.RaftLog, entryID{req.PrevLogEntry, req.PrevLogTerm}) != nil {
 		return
 	}
 

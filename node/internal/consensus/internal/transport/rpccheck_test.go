@@ -137,7 +137,7 @@ func TestWarningsAboutRejectedRPCsAreRateLimited(t *testing.T) {
 	t.Parallel()
 	core, lines := observer.New(zap.WarnLevel)
 	log, _ := logs.Summarise(zap.New(core))
-	tr := &Transport{cfg: Config{Raft: noRaft, Self: "a", MemberName: idAsName, Logger: log}}
+	tr := &Transport{cfg: Config{Raft: noRaft, Self: "a", MemberName: idAsName, Log: log}}
 
 	for range 50 {
 		responses := make(chan raft.RPCResponse, 1)

@@ -80,7 +80,7 @@ func (t *Transport) awaitDurable(
 	sent time.Time, cancel <-chan struct{},
 ) error {
 	if len(req.Entries) == 0 || t.cfg.DiskTimeout == 0 {
-		return t.cfg.Log.AwaitDurable(req, resp, cancel)
+		return t.cfg.RaftLog.AwaitDurable(req, resp, cancel)
 	}
 
 	start := clock.Now()
@@ -89,7 +89,7 @@ func (t *Transport) awaitDurable(
 	// Use a timer because the write may never complete.
 	overdue := time.AfterFunc(start.Sub(sent)+t.cfg.DiskTimeout, func() { t.recordFasterPeer(peer, term, start) })
 
-	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
+	err := t.cfg.RaftLog.AwaitDurable(req, resp, cancel)
 	if !overdue.Stop() && err == nil {
 		// Completing a slow write raises storage.DiskWatch's adaptive limit, undoing any reset that
 		// the timer triggered, so report the peer again.

@@ -86,7 +86,7 @@ type Config struct {
 	MemberName   func(raft.ServerID) string // used in log messages
 	Raft         func() *raft.Raft          // returns nil until raft has started; peers can't connect before then
 	PeerProgress *PeerProgress
-	Log          Log // the Raft log
+	RaftLog      RaftLog
 	Gate         Gate
 
 	// MaxBytes limits the total size of the entries in an AppendEntries request. An entry that
@@ -119,11 +119,11 @@ type Config struct {
 	// stop the node.
 	OnConflict func(error)
 
-	Logger *zap.Logger
+	Log *zap.Logger
 }
 
-// Log is the subset of storage.Store used by the transport.
-type Log interface {
+// RaftLog is the subset of storage.Store used by the transport.
+type RaftLog interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error
 	LowOnSpace() bool
@@ -150,7 +150,7 @@ var (
 
 // New returns a Transport that wraps inner. Closing it also closes inner.
 func New(inner *raft.NetworkTransport, cfg Config) *Transport {
-	cfg.Logger = cfg.Logger.Named("port")
+	cfg.Log = cfg.Log.Named("port")
 	t := &Transport{
 		NetworkTransport: inner,
 		RPCs:             make(chan raft.RPC),

@@ -85,7 +85,7 @@ func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 	p := &pipeline{
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
 		t: &Transport{cfg: Config{
-			Raft: noRaft, PeerProgress: NewPeerProgress(), Log: slowLog{},
+			Raft: noRaft, PeerProgress: NewPeerProgress(), RaftLog: slowLog{},
 			Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1,
 		}},
 	}
@@ -129,7 +129,7 @@ func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.
 func TestReplicationPipelineSplitsOversizedBatch(t *testing.T) {
 	t.Parallel()
 	inner := new(recordingPipeline)
-	cfg := Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
+	cfg := Config{Raft: noRaft, RaftLog: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
 	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: cfg}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
