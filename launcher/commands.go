@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
@@ -37,7 +36,7 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	message, err := cfg.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {
-		if err := checkStopped(cfg.DataDir); err != nil {
+		if err := cfg.checkStopped(); err != nil {
 			return err
 		}
 		return cfg.writeMessage(out, fmt.Sprintf("nothing to stop: %v with %s%s", err, cfg.selection(), describeRunning(ctx)))
@@ -49,19 +48,25 @@ func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string,
 	return cfg.writeMessage(out, message)
 }
 
-// checkStopped returns an error if a cluster whose control socket was not found may nevertheless be
-// running in dir.
-func checkStopped(dir string) error {
-	if dir == "" {
-		return nil
-	}
-	if _, err := os.ReadDir(dir); errors.Is(err, os.ErrPermission) {
-		return err // another user's cluster is invisible to us
+// checkStopped returns an error if the selected cluster may be running even though its control
+// socket was not found.
+func (c Config) checkStopped() error {
+	var dirs []string
+	if c.DataDir != "" {
+		dirs = []string{c.DataDir}
+	} else if len(c.flags()) == 0 {
+		dirs = clusterdir.FindTemporary(c.TempDir)
 	}
 
-	if pid, locked := clusterdir.Holder(dir); locked {
-		return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
-			"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
+	for _, dir := range dirs {
+		pid, err := clusterdir.Holder(dir)
+		if err != nil {
+			return fmt.Errorf("cannot tell whether a cluster is running in %s: %w; run this command as the user who started it", dir, err)
+		}
+		if pid != "" {
+			return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
+				"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
+		}
 	}
 	return nil
 }

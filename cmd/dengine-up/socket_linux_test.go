@@ -108,6 +108,33 @@ func TestDownFailsIfClusterIsUnreachable(t *testing.T) {
 	wantContains(t, "output of down", out, "dengine-up (pid "+pid+") is running")
 }
 
+// A cluster that was started under "unshare -r" uses root's socket directory.
+func TestDownFailsIfTemporaryClusterIsUnreachable(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--nodes 1")
+
+	const elsewhere = "DENGINE_TEST_SOCKET_SUFFIX=-unused "
+	s.expect(1, elsewhere+"dengine-up down", "its control socket cannot be reached")
+	s.expect(0, elsewhere+"dengine-up --port-offset 0 down", "nothing to stop")
+	s.expect(0, "dengine-up down", "cluster stopped")
+	s.expect(0, "dengine-up down", "nothing to stop")
+}
+
+func TestDownFailsInReadableDirectoryOfAnotherUser(t *testing.T) {
+	t.Parallel()
+	owner := newUser(t)
+	owner.up("--nodes", "1", "--data-dir", "data")
+	dir := filepath.Join(owner.dir, "data")
+	for _, path := range []string{owner.dir, dir} {
+		if err := os.Chmod(path, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	newUser(t).wantFailure("run this command as the user who started it", "--data-dir", dir, "down")
+}
+
 // Another user can listen on both addresses of a socket if they own its directory.
 func TestSocketOfAnotherUserIsIgnored(t *testing.T) {
 	t.Parallel()
