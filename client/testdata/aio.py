@@ -277,6 +277,23 @@ class ClientTest(unittest.TestCase):
 
         self.assertIsNotNone(asyncio.run(self.db.get(self.key)))
 
+    def test_process_finishes_release_before_exiting(self):
+        program = f"""if True:
+            import asyncio, time, dengine.aio
+            release = dengine.Lock.release
+            dengine.Lock.release = lambda lock: (time.sleep(0.2), release(lock))  # as on a slow network
+            async def hold():
+                async with dengine.aio.Client({URL!r}).lock({self.key!r}, ttl={HOUR}):
+                    asyncio.current_task().cancel()
+                    asyncio.get_running_loop().call_later(0.01, asyncio.current_task().cancel)
+                    await asyncio.sleep({HOUR})
+            async def main():
+                await asyncio.wait([asyncio.create_task(hold())])
+            asyncio.run(main())"""
+        subprocess.run([sys.executable, "-BSc", program], check=True, timeout=TIMEOUT)
+
+        self.assertIsNone(asyncio.run(self.db.get("locks/" + self.key)))
+
     def test_process_exits_while_task_holds_lock(self):
         program = f"""if True:
             import asyncio, threading, dengine.aio

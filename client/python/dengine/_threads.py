@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import collections
 import concurrent.futures
 import contextlib
@@ -18,6 +19,7 @@ from ._stop import Interrupted, caller
 # Starting a thread blocks the event loop until the thread runs, so threads wait briefly for another call.
 _IDLE_TIMEOUT = 0.25
 _CLEANUP_WAIT = 1.0  # how long a cancelled task waits for clean_up
+_EXIT_WAIT = 5.0  # how long the process waits for it before exiting
 
 _T = TypeVar("_T")
 
@@ -97,6 +99,11 @@ class Pool:
 
 unlimited = Pool(math.inf)  # for calls that block by design, and for those that must not wait their turn
 
+_cleanups: set[concurrent.futures.Future[None]] = set()  # those that are still running
+atexit.register(lambda: concurrent.futures.wait(_cleanups.copy(), _EXIT_WAIT))
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_cleanups.clear)
+
 
 async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
     """Runs a function to completion, even if the task is cancelled.
@@ -108,6 +115,8 @@ async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
         return
 
     future = unlimited.submit(function).future
+    _cleanups.add(future)
+    future.add_done_callback(_cleanups.discard)
     if cancelled:
         await _wait_briefly(future)
         return
