@@ -127,7 +127,7 @@ func TestWriteToCustomRouteIsReplayedOnlyOnce(t *testing.T) {
 }
 
 // If a route declines the sequence number, the write is resent without one, unless an earlier
-// attempt is in doubt.
+// attempt is in doubt and its number cannot be withdrawn.
 func TestCustomRouteCanOptOutOfDeduplication(t *testing.T) {
 	t.Parallel()
 	dc, bal := startWithRoutes(t)
@@ -150,7 +150,43 @@ func TestCustomRouteCanOptOutOfDeduplication(t *testing.T) {
 	if resp := do(t, client(t), "POST", bal.url("/order"), "x"); resp.header.Get("Dengine-Outcome") != "unknown" {
 		t.Errorf("write replayed on a route that does not deduplicate: got %+v, want outcome unknown", resp)
 	}
-	dc.checkExecutedOnce(t, "/order", 2)
+	dc.checkExecutedOnce(t, "/order", 3)
+}
+
+// A write to an ordinary route survives a leader change that interrupts it before it is declined,
+// and another that interrupts the withdrawal of its number.
+func TestDeclinedWriteInDoubtIsResentOnceItsNumberIsWithdrawn(t *testing.T) {
+	t.Parallel()
+	dc, bal := startWithRoutes(t)
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		dc.elect(dc.nodes[1], 3)
+		return hangUp(ctx)
+	}})
+
+	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		sequence := ctx.Request.Header.Peek("Dengine-Sequence")
+		withdraws := len(ctx.Request.Header.Peek("Dengine-Withdraw")) > 0
+		switch {
+		case len(sequence) == 0:
+			return false
+		case withdraws && dc.nodes[1].Report().Primary:
+			dc.elect(dc.nodes[2], 4)
+			writeError(ctx, 504, "outcome_unknown", "unknown")
+			return true
+		case withdraws:
+			ctx.Response.Header.SetBytesV("Dengine-Sequence", sequence)
+		}
+		writeError(ctx, 421, "not_once", "not-applied")
+		return true
+	}}
+	dc.setFault(dc.nodes[1], decline)
+	dc.setFault(dc.nodes[2], decline)
+
+	wantStatus(t, do(t, client(t), "POST", bal.url("/plain"), "x"), 200)
+	dc.withLock(func() {
+		wantEqual(t, "executions", dc.executed["/plain"], 1)
+		wantEqual(t, "attempts without a sequence number", dc.unnumbered["/plain"], 1)
+	})
 }
 
 // A write whose sequence number was declined must not be resent after the client disconnects,

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
@@ -258,6 +260,39 @@ func TestRoutePermissionsAreEnforced(t *testing.T) {
 			wantBody(t, what, resp, "Bearer "+tt.bearer)
 		}
 	}
+}
+
+// A sequence number is either executed or withdrawn, never both. The two routes stand for the same
+// route in two versions of an application.
+func TestSequenceNumberIsWithdrawnOnlyIfItWasNotExecuted(t *testing.T) {
+	t.Parallel()
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		setupCounter(n)
+		n.Handle("/plain", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("the ordinary handler ran") }))
+	})
+	var session protocol.Session
+	if err := json.Unmarshal([]byte(send(t, "POST", url+protocol.PathSession, "Dengine-Session: new").Body), &session); err != nil {
+		t.Fatal(err)
+	}
+	post := func(path, sequence string, headers ...string) harness.Response {
+		return send(t, "POST", url+path, append(headers, "Dengine-Session: "+session.ID, "Dengine-Sequence: "+sequence)...)
+	}
+	wantWithdrawn := func(sequence string, want bool) {
+		t.Helper()
+		resp := post("/plain", sequence, "Dengine-Withdraw: true", "Idempotency-Key: k")
+		wantCode(t, "withdrawal of "+sequence, resp, "not_once")
+		if got := resp.Header.Get("Dengine-Sequence") == sequence; got != want {
+			t.Errorf("withdrawal of %s was confirmed: %t, want %t", sequence, got, want)
+		}
+	}
+
+	wantBody(t, "first write", post("/count", "1"), "1")
+	wantWithdrawn("1", false)
+
+	wantWithdrawn("2", true)
+	wantWithdrawn("2", true)
+	wantCode(t, "late attempt", post("/count", "2"), "sequence_reused")
+	wantBody(t, "write with the same idempotency key", post("/count", "3", "Idempotency-Key: k"), "2")
 }
 
 // An ordinary route runs once, without a sequence number. It can stream its response and hijack the

@@ -52,7 +52,7 @@ var hopByHop = []string{
 // because it stops nginx from compressing the response.
 var (
 	replacedInRequests = newHeaderSet(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
-		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWaited)...)
+		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWithdraw, protocol.HeaderWaited)...)
 	replacedInResponses = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader, protocol.HeaderTransactional)...)
 )
 

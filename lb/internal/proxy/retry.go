@@ -43,9 +43,7 @@ func (x *exchange) tryBackends() bool {
 
 		if x.seqDeclined(result) {
 			x.dropConn()
-			if x.dedup.inDoubt {
-				// The earlier attempt may have been executed by a different version of the
-				// application.
+			if !x.recordDecline(result) {
 				x.failInDoubt("the leader was lost before it responded, and this route cannot deduplicate a retried request")
 				return false
 			}
@@ -53,11 +51,7 @@ func (x *exchange) tryBackends() bool {
 				x.failWait(waitClientGone)
 				return false
 			}
-
-			// The handler did not run, so retry on the same backend without a sequence number.
-			x.dedup.declined = true
-			x.dedup.enabled = false
-			continue
+			continue // on the same backend
 		}
 
 		verdict := x.decide(result)

@@ -38,6 +38,9 @@ func (r AppRequest) IsRead() bool { return r.request.route == &appRead }
 // HasSequence reports whether the request carries a sequence number from a balancer.
 func (r AppRequest) HasSequence() bool { return r.request.fields[fieldSequence] != nil }
 
+// Withdraws reports whether the request carries protocol.HeaderWithdraw.
+func (r AppRequest) Withdraws() bool { return r.request.fields[fieldWithdraw] != nil }
+
 // TokenName returns the name of the client's dengine token.
 func (r AppRequest) TokenName() string { return r.request.token.Name }
 
@@ -66,7 +69,7 @@ func (a *API) isAppRequest(h *http1.Head) bool { return a.app != nil && !IsReser
 // such as the deduplication headers on writes.
 var (
 	appRead  = route{class: classRead, fields: readFields}
-	appWrite = route{class: classWrite, fields: writeFields}
+	appWrite = route{class: classWrite, fields: appWriteFields}
 )
 
 // serveApp validates a request and passes it to the application.

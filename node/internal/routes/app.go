@@ -2,6 +2,7 @@ package routes
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/url"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/dengine/dengine/node/internal/txn"
 	"go.uber.org/zap"
 )
 
@@ -24,7 +26,7 @@ type app struct {
 }
 
 // errHasSequence tells the balancer to resend a write without a sequence number.
-var errHasSequence = protocol.NewProblem(protocol.StatusDeclined, "not_once",
+var errHasSequence = protocol.NewProblem(protocol.StatusDeclined, protocol.CodeNotOnce,
 	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
 // Serve implements httpapi.App.
@@ -36,7 +38,7 @@ func (a *app) Serve(r httpapi.AppRequest) {
 	route, isTx := handler.(*txRoute)
 	switch {
 	case !isTx && r.HasSequence():
-		refuse(r, r.API.Reject(errHasSequence))
+		refuse(r, a.declineSequence(r))
 	case !a.table.running.enter():
 		refuse(r, r.API.Fail(errShuttingDown, true))
 	case isTx:
@@ -47,6 +49,37 @@ func (a *app) Serve(r httpapi.AppRequest) {
 	default:
 		a.servePlain(r, req, sync.OnceFunc(a.table.running.leave))
 	}
+}
+
+// declineSequence returns the response to a numbered write to an ordinary route.
+//
+// If an earlier attempt went unanswered, it may have reached a version of the application in which
+// the route is transactional. The balancer then asks us to withdraw the number, which we do by
+// committing an empty transaction under it. That fails if the attempt was executed.
+func (a *app) declineSequence(r httpapi.AppRequest) httpapi.Response {
+	declined := r.API.Reject(errHasSequence)
+	if !r.Withdraws() {
+		return declined
+	}
+
+	id, err := r.DedupID()
+	if err != nil {
+		return r.API.Reject(err)
+	}
+	number := engine.DedupID{Session: id.Session, Sequence: id.Sequence} // the idempotency key stays unused
+
+	ctx, cancel := context.WithTimeout(a.serveCtx, a.table.txTimeout)
+	defer cancel()
+	result, err := a.node.Update(ctx, number, []byte("withdrawn"), func(*txn.Tx) error { return nil })
+	if errors.Is(err, engine.ErrSequenceReused) {
+		return declined
+	}
+	if err != nil {
+		return r.API.UpdateResponse(id.Sequence, &result, err)
+	}
+
+	declined.Sequence = id.Sequence
+	return declined
 }
 
 // refuse responds to a request without running its handler.
