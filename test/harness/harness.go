@@ -4,6 +4,7 @@
 package harness
 
 import (
+	"bufio"
 	"crypto/tls"
 	"fmt"
 	"net/http"
@@ -45,9 +46,13 @@ type Options struct {
 	TLS bool
 
 	// Relays routes all connections to the nodes, including the balancer's, through Cluster.Net
-	// so that they can be cut or delayed. It cannot be combined with TLS, because the relays
-	// inspect each connection to identify the calling node.
+	// so that they can be cut or delayed. With TLS, the relays cannot identify the calling node, so
+	// links between nodes cannot be cut.
 	Relays bool
+
+	// RoundTrip is the round-trip time of all connections to the nodes. It requires Relays. See
+	// netfault.Network.SetRoundTrip.
+	RoundTrip time.Duration
 
 	// Guests lists the names of extra nodes that are allocated ports but are not cluster members.
 	// Use Process.Configure to set them up. If Relays is set, a guest's advertised addresses are
@@ -214,13 +219,16 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 		return
 	}
 
-	if o.TLS {
-		t.Fatal("Options.Relays cannot be combined with Options.TLS: relays would be unable to identify the calling node")
-	}
 	ports := FreePorts(t, 3*len(all))
 	c.Net = netfault.New(func(node string) bool {
 		return slices.ContainsFunc(all, func(p *Process) bool { return p.Name == node && p.wasKilled() })
 	})
+	if o.TLS {
+		c.Net.ReadCaller = func(*bufio.Reader) (string, error) { return "an unknown node", nil }
+	}
+	if o.RoundTrip > 0 {
+		c.Net.SetRoundTrip(o.RoundTrip)
+	}
 
 	for i, p := range all {
 		p.Advertised = Addresses{p.Name, ports[3*i], ports[3*i+1], ports[3*i+2]}

@@ -1,5 +1,6 @@
-// Package netfault extends package relay with the faults that only tests need: packet loss,
-// firewalls, addresses that move to another machine, and overlapping faults that heal separately.
+// Package netfault extends package relay with the conditions that only tests need: distant hosts,
+// packet loss, firewalls, addresses that move to another machine, and overlapping faults that heal
+// separately.
 package netfault
 
 import (
@@ -17,7 +18,8 @@ import (
 // must not use them.
 type Network struct {
 	*relay.Network
-	random func() float64 // random source for lossy links; returns a value between 0 and 1
+	random  func() float64 // random source for lossy links; returns a value between 0 and 1
+	latency time.Duration  // one way; see SetRoundTrip
 
 	mu     sync.Mutex
 	faults []*fault
@@ -169,6 +171,7 @@ var errLost = errors.New("too many packets were lost")
 
 // gate implements relay.Network.Gate.
 func (n *Network) gate(ctx context.Context, l relay.Link, caller string) error {
+	time.Sleep(n.latency)
 	if err := n.applyFaults(ctx, l); err != nil {
 		return err
 	}

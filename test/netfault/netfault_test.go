@@ -101,6 +101,46 @@ func TestSlowLinkAddsLatency(t *testing.T) {
 	})
 }
 
+func TestDistantLinkDoesNotBufferLargeResponse(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+
+	const size = 1 << 20
+	took := make(chan time.Duration, 1)
+	go func() {
+		for {
+			c, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			if _, err := c.Read(make([]byte, 1)); err == nil { // the relay's probes send nothing
+				_ = c.(*net.TCPConn).SetWriteBuffer(32 << 10) // if this fails, so does the test
+				start := time.Now()
+				c.Write(make([]byte, size))
+				took <- time.Since(start)
+			}
+			c.Close()
+		}
+	}()
+
+	n := netfault.New(neverDying)
+	n.SetRoundTrip(40 * time.Millisecond)
+	n.Heal()
+	c, _ := dialViaRelay(t, n, ln)
+	c.Write([]byte("x"))
+	if received, err := io.Copy(io.Discard, c); received != size {
+		t.Fatalf("received %d bytes (error: %v), want %d", received, err, size)
+	}
+
+	if got, want := <-took, 300*time.Millisecond; got < want { // the whole transfer takes at least 640 ms
+		t.Errorf("the server wrote its response in %v, want at least %v", got, want)
+	}
+}
+
 func TestLossyLinkDelaysDataAndResetsConnections(t *testing.T) {
 	t.Parallel()
 	n := netfault.New(neverDying)

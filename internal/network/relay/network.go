@@ -11,6 +11,7 @@ import (
 	"bufio"
 	"context"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -36,6 +37,11 @@ type Network struct {
 	// set it before the first call to Add.
 	Gate func(ctx context.Context, l Link, caller string) error
 
+	// Dial connects to a node's real port on behalf of caller. It also returns how many bytes to
+	// forward for each call to Gate, which limits the throughput of a slow link. To override it, set
+	// it before the first call to Add.
+	Dial func(caller, target string) (c net.Conn, window int, err error)
+
 	mu      sync.Mutex
 	cut     []Link
 	slow    map[Link]time.Duration // average added latency
@@ -54,7 +60,7 @@ func Both(a, b string) []Link { return []Link{{a, b}, {b, a}} }
 // New returns an empty Network. isDying must report whether a node has been killed since it was
 // last started, even if its process has not exited yet.
 func New(isDying func(node string) bool) *Network {
-	n := &Network{ReadCaller: readCaller, changed: make(chan struct{}), isDying: isDying}
+	n := &Network{ReadCaller: readCaller, Dial: dial, changed: make(chan struct{}), isDying: isDying}
 	n.Gate = func(ctx context.Context, l Link, _ string) error { return n.Wait(ctx, l) }
 	return n
 }

@@ -148,14 +148,27 @@ func readOneByte(c net.Conn, timeout time.Duration) error {
 	return err
 }
 
+// portClosed is called when the node has stopped listening. Unless the node was killed, its
+// connections stay open, because it may still be responding on them as it shuts down.
+func (r *relay) portClosed() {
+	r.closeListener()
+	if r.net.isDying(r.destination().node) {
+		r.resetConns("")
+	}
+}
+
 // disconnect closes the listener and resets all connections.
 func (r *relay) disconnect() {
+	r.closeListener()
+	r.resetConns("")
+}
+
+func (r *relay) closeListener() {
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.ln != nil {
 		r.ln.Close()
 	}
-	r.mu.Unlock()
-	r.resetConns("")
 }
 
 // resetConns resets the relayed connections to or from node. If node is empty, it resets all of
@@ -204,9 +217,9 @@ func (r *relay) forward(c net.Conn) {
 	}
 
 	to := r.destination()
-	upstream, err := net.Dial("tcp", to.target)
+	upstream, window, err := r.net.Dial(caller, to.target)
 	if err != nil {
-		r.disconnect()
+		r.portClosed()
 		cancel(err)
 		return
 	}
@@ -218,13 +231,13 @@ func (r *relay) forward(c net.Conn) {
 	r.mu.Unlock()
 
 	r.wg.Go(func() {
-		err := r.pump(ctx, c, upstream, Link{to.node, caller}, caller)
+		err := r.pump(ctx, c, upstream, window, Link{to.node, caller}, caller)
 		if r.nodeDied() {
-			r.disconnect() // do this first, so that a caller who sees the connection close finds the port closed too
+			r.portClosed() // do this first, so that a caller who sees the connection close finds the port closed too
 		}
 		cancel(err)
 	})
-	err = r.pump(ctx, upstream, in, Link{caller, to.node}, caller)
+	err = r.pump(ctx, upstream, in, window, Link{caller, to.node}, caller)
 	cancel(err)
 
 	r.mu.Lock()
@@ -234,8 +247,8 @@ func (r *relay) forward(c net.Conn) {
 
 // pump copies from src to dst, subject to the faults on l, and returns io.EOF when src closes.
 // The faults delay the EOF just as they do data.
-func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, l Link, caller string) error {
-	buf := make([]byte, bufferSize)
+func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, window int, l Link, caller string) error {
+	buf := make([]byte, window)
 	for {
 		n, readErr := src.Read(buf)
 		if err := r.net.Gate(ctx, l, caller); err != nil {
@@ -251,8 +264,14 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, l Link, 
 	}
 }
 
-// bufferSize is the size of the copy buffers. It also limits the first message on a Raft
-// connection, which is normally a few hundred bytes.
+// dial is the default for Network.Dial.
+func dial(_, target string) (c net.Conn, window int, err error) {
+	c, err = net.Dial("tcp", target)
+	return c, bufferSize, err
+}
+
+// bufferSize is the default size of the copy buffers. It also limits the first message on a
+// Raft connection, which is normally a few hundred bytes.
 const bufferSize = 32 << 10
 
 // readCaller peeks at the first message on a Raft connection and returns the name of the calling

@@ -2,6 +2,7 @@ package relay_test
 
 import (
 	"errors"
+	"io"
 	"net"
 	"sync/atomic"
 	"syscall"
@@ -66,5 +67,39 @@ func TestConnectionsToKilledNodeAreRefused(t *testing.T) {
 	}
 	if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("dialling a killed node (after %d liveness checks) returned %v, want ECONNREFUSED", checks.Load(), err)
+	}
+}
+
+// A node that is shutting down closes its port before it has finished responding.
+func TestConnectionsOutliveTheListenerOfALiveNode(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+
+	caller, addr := dialViaRelay(t, relay.New(func(string) bool { return false }), ln)
+	caller.Write([]byte("?"))
+	var node net.Conn
+	for n := 0; n == 0; n, _ = node.Read(make([]byte, 1)) { // skip the relay's probes
+		if node, err = ln.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		defer node.Close()
+	}
+
+	ln.Close()
+	harness.Until(t, "the relay to refuse connections", func() bool {
+		c, err := net.Dial("tcp", addr)
+		if err == nil {
+			c.Close()
+		}
+		return errors.Is(err, syscall.ECONNREFUSED)
+	})
+
+	node.Write([]byte("!"))
+	if _, err := io.ReadFull(caller, make([]byte, 1)); err != nil {
+		t.Errorf("reading the node's last response: %v", err)
 	}
 }
