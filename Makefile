@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build install up down test test-slow test-all race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
+.PHONY: help build install up down test test-slow test-all race race-short matrix sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build takes about a minute."
@@ -90,6 +90,12 @@ race: ## run all tests and binaries under the race detector (15 to 30 minutes)
 race-short: ## run one chaos round and the short concurrency tests with -race (3 minutes)
 	@$(GOTEST) -race -run=TestProgramsHaveNoDataRace ./test/chaos
 	@$(GOTEST) -race -short $(CONCURRENT)
+
+# FAULT=kill-leader,no- selects faults by the start of their names. SECURE=1 uses TLS and tokens.
+# PARALLEL=3 is the number of clusters that run at once.
+comma := ,
+matrix: ## run every kind of request against every kind of fault (4 minutes)
+	@$(GOTEST) -v -parallel=$(or $(PARALLEL),3) -run='TestNoRequestNoticesAFault/^($(subst $(comma),|,$(FAULT)))' ./test/matrix -full $(if $(SECURE),-secure)
 
 # MINUTES=10 sets how long to run random schedules. SCHEDULES=2000 runs a fixed number instead, and SEED=1 sets the first seed.
 # The run stops at the first failure. Unless SCHEDULES is set, it then runs scripted scenarios that random faults rarely produce.

@@ -7,6 +7,7 @@
 package main
 
 import (
+	"context"
 	"crypto/sha1"
 	"encoding/base64"
 	"encoding/json"
@@ -22,12 +23,23 @@ import (
 
 func main() {
 	delay := flag.Duration("handler-delay", 0, "how long the bank's handlers sleep between their reads and their commit")
+	sendBuffer := flag.Int("send-buffer", 0, "size of each accepted connection's send buffer; if 0, the kernel decides")
 	node.Main(func(n *node.Node) {
 		n.HandleTx("GET /branches/{branch}", listAccounts)
 		n.HandleTx("POST /branches/{branch}/transfer", updateHandler(transfer, *delay))
 		n.HandleTx("POST /branches/{branch}/close", updateHandler(closeDebts, *delay))
 		n.HandleTx("POST /swap/{key}", swap)
 		n.Handle("GET /echo", http.HandlerFunc(echo))
+		addCounterRoutes(n)
+		if *sendBuffer > 0 {
+			n.Go(func(ctx context.Context) error {
+				// View returns only once the node has opened its ports and joined the cluster.
+				if err := n.View(ctx, func(*node.Tx) error { return nil }); err != nil {
+					return err
+				}
+				return limitSendBuffers(*sendBuffer)
+			})
+		}
 	})
 }
 

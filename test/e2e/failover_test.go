@@ -13,11 +13,8 @@ import (
 // are either baselines or covered elsewhere.
 var skippedFaults = []string{
 	"none", "million-keys",
-	"kill-leader",   // covered by mute-leader
-	"kill-follower", // covered by restart-leader and majority-returns
-	"term-leader",   // covered by rolling
-	"dead-host",     // covered by cut-leader
-	"disk-hang",     // covered by TestHungDiskDoesNotBlockCluster
+	// These are covered by test/matrix.
+	"kill-leader", "kill-follower", "kill-bank", "term-leader", "stop-leader", "dead-host", "rolling", "disk-hang",
 }
 
 // Inject each "make failover" fault once and check that no request fails and no write is lost or

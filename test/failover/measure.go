@@ -1,7 +1,7 @@
 // Package failover measures how long clients are interrupted when part of a cluster fails. It
 // injects faults while sending reads and writes through a frontend at a fixed rate, and then
 // verifies every key on every node. It relies on package harness to run the cluster, and is used by
-// bench/failover and test/e2e.
+// bench/failover and test/e2e. test/matrix uses its faults.
 package failover
 
 import (
