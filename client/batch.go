@@ -30,7 +30,9 @@ type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests
 	active *atomic.Int32 // calls in flight in both directions, whether batched or not
-	probes *probeGate
+
+	probes    *probeGate
+	unbatched []semaphore // see maxUnbatched
 
 	mu       sync.Mutex
 	open     *batch          // nil if no calls are waiting
@@ -41,7 +43,13 @@ type batcher struct {
 func newBatchers(level Consistency, servers int) (reads, writes *batcher) {
 	active := new(atomic.Int32)
 	newBatcher := func(format batchFormat) *batcher {
-		return &batcher{format: format, delay: maxBatchDelay, active: active, probes: newProbeGate(servers)}
+		return &batcher{
+			format:    format,
+			delay:     maxBatchDelay,
+			active:    active,
+			probes:    newProbeGate(servers),
+			unbatched: newSemaphores(servers, maxUnbatched),
+		}
 	}
 	return newBatcher(readFormat{level}), newBatcher(writeFormat{})
 }

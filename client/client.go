@@ -36,15 +36,17 @@
 // During an outage, only a few of these calls are retried at a time. The rest wait in the client, and
 // are sent in batches as soon as the cluster responds again.
 //
+// Calls that cannot be batched, such as GetMany, List and writes of more than 2 KiB, each need their
+// own connection, so they take turns once many are in progress. Renewals of locks and registrations,
+// watches and Wait's long polls never wait for other calls.
+//
 // # Known limits
 //
 // A write cannot be taken out of a batch that is being sent. If it is cancelled or times out by then,
 // it may still be executed along with the batch, and its error matches [ErrOutcomeUnknown].
 //
-// Calls that cannot be batched, such as GetMany, List and writes of more than 2 KiB, each need their
-// own connection and are retried without a limit on their number. A process that makes hundreds of
-// them per second close to its CPU limit can stay overloaded with TLS handshakes after an outage.
-// Limit how many of them run at once.
+// A Client sends at most 64 reads and 64 writes that cannot be batched per round trip, or 640 of each
+// per second if the cluster is 100 ms away. For more than that, use several Clients.
 //
 // A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
 // attempt was executed. The write is still executed only once, but if the cluster then stays down, the
@@ -93,7 +95,8 @@ type Config struct {
 	// configuration. It cannot be combined with Certs and must not retry requests. If it has a
 	// CloseIdleConnections method, the client calls it after a connection fails. The client cannot
 	// withdraw a pending write through a custom transport, so a write that times out while waiting for
-	// a leader fails with ErrOutcomeUnknown. A custom transport also disables batching.
+	// a leader fails with ErrOutcomeUnknown. A custom transport also disables batching and the limits
+	// on concurrent calls.
 	Transport http.RoundTripper
 
 	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is

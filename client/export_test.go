@@ -56,3 +56,6 @@ func (c *Client) EnableBatching() {
 	c.unpooled = c.transport
 	c.reads, c.writes = newBatchers(c.consistency, len(c.urls))
 }
+
+// SetUnpooled replaces the transport for attempts that need a new connection.
+func (c *Client) SetUnpooled(transport http.RoundTripper) { c.unpooled = transport }

@@ -119,7 +119,9 @@ func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) erro
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
 	op := Op{name: "touch", key: l.key, ttl: l.ttl}
-	if _, err := l.client.transact(ctx, l.newRequest(deadline), If(l.key, l.etag), op); err != nil {
+	r := l.newRequest(deadline)
+	r.isRenewal = true
+	if _, err := l.client.transact(ctx, r, If(l.key, l.etag), op); err != nil {
 		return err
 	}
 	l.renewedAt.Store(&sent)

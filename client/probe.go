@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 )
@@ -16,23 +15,17 @@ const (
 	probeTurn = 250 * time.Millisecond
 )
 
-var errNoTurn = fmt.Errorf("not sent, because other calls got %w", errAttemptTimeout)
-
 // probeGate limits what a busy client sends after a failure. A few calls are sent alone as probes,
 // and the rest wait until one of them is served. DESIGN.md explains why.
 type probeGate struct {
-	turns []chan struct{} // a semaphore for each of Client.urls
+	turns []semaphore
 
 	mu     sync.Mutex
 	served chan struct{} // closed and replaced whenever a probe is served
 }
 
 func newProbeGate(servers int) *probeGate {
-	g := &probeGate{served: make(chan struct{})}
-	for range servers {
-		g.turns = append(g.turns, make(chan struct{}, maxProbes))
-	}
-	return g
+	return &probeGate{turns: newSemaphores(servers, maxProbes), served: make(chan struct{})}
 }
 
 // nextServed returns a channel that is closed when the next probe is served.
@@ -55,43 +48,32 @@ func (g *probeGate) notifyServed() {
 func (rt *retrier) probeOrWait(ctx context.Context) attemptResult {
 	r, gate := &rt.req, rt.req.batcher.probes
 	turns, served := gate.turns[rt.server], gate.nextServed()
-	select {
-	case turns <- struct{}{}:
+	if turns.tryAcquire() {
 		return rt.probe(ctx)
-	default:
 	}
 
 	// If a write's outcome is still known, stop waiting while there is time to withdraw it.
 	if r.isWrite && rt.doubtErr == nil && time.Until(r.deadline) > 2*minWithdrawLead {
 		rt.minAttemptTime = max(rt.minAttemptTime, 2*minWithdrawLead)
 	}
-	timeout := time.NewTimer(min(r.progressLimit, time.Until(r.deadline)-rt.minAttemptTime))
-	defer timeout.Stop()
 
-	unsent := attemptResult{err: errNoTurn}
-	unsent.resp.delivery = delivery{unsent: true, waitingSince: time.Now()}
-	select {
-	case turns <- struct{}{}:
-		if rt.canStartAttempt(ctx) {
-			return rt.probe(ctx)
-		}
-		<-turns
-	case <-served:
-		if rt.canStartAttempt(ctx) {
-			rt.server = rt.client.rotation.first()
-			return rt.attemptInBatch(ctx)
-		}
-	case <-timeout.C:
-	case <-ctx.Done():
+	unsent := noTurn()
+	switch rt.awaitTurn(ctx, turns, served) {
+	case gotTurn:
+		return rt.probe(ctx)
+	case woken:
+		rt.server = rt.client.rotation.first()
+		return rt.attemptInBatch(ctx)
+	default:
+		return unsent
 	}
-	return unsent
 }
 
 // probe sends the call alone, and then gives up the turn that the caller has acquired.
 func (rt *retrier) probe(ctx context.Context) attemptResult {
 	gate := rt.req.batcher.probes
-	turns := gate.turns[rt.server]
-	turn := time.AfterFunc(probeTurn, func() { <-turns })
+	release := gate.turns[rt.server].releaseWithin(probeTurn)
+	defer release()
 
 	result := rt.attemptAlone(ctx)
 	if !isRetryable(result.resp.status) {
@@ -99,10 +81,6 @@ func (rt *retrier) probe(ctx context.Context) attemptResult {
 		failedOver := rt.lastErr != nil
 		rt.client.rotation.recordServed(rt.server, failedOver)
 		gate.notifyServed()
-	}
-
-	if turn.Stop() {
-		<-turns
 	}
 	return result
 }

@@ -42,6 +42,7 @@ type request struct {
 	path           string // includes the query string
 	body           string // JSON if the method is POST
 	isWrite        bool
+	isRenewal      bool    // must never wait for other calls
 	idempotencyKey string  // optional; shared by all attempts
 	series         *series // the series that generated idempotencyKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
@@ -178,7 +179,9 @@ func (rt *retrier) run(ctx context.Context) (response, error) {
 func (rt *retrier) attempt(ctx context.Context) attemptResult {
 	switch r := &rt.req; {
 	case !canBatch(ctx, r):
-		return rt.attemptAlone(ctx)
+		if rt.isLimited() {
+			return rt.attemptInTurn(ctx)
+		}
 	case rt.lastErr != nil || rt.client.rotation.failing():
 		return rt.probeOrWait(ctx)
 	case r.batcher.isBusy(r):

@@ -121,12 +121,13 @@ func (rt *retrier) failOver(ctx context.Context, resp response) {
 	rt.server = (rt.server + 1) % len(c.urls)
 
 	// Whatever broke this connection, such as a NAT losing its table, probably broke the idle ones
-	// too. Close them if the whole client switched, and otherwise just bypass them.
+	// too. Close them if the whole client switched, and otherwise just bypass them. A call that was
+	// only waiting for its turn has no reason to.
 	r.transport = c.transport
 	if resp.status == 0 {
 		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && switched {
 			pool.CloseIdleConnections()
-		} else {
+		} else if !errors.Is(rt.lastErr, errNoTurn) {
 			r.transport = c.unpooled
 		}
 	}
