@@ -16,7 +16,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-const transactional = protocol.HeaderTransactional + ": true\r\n"
+const buffered = protocol.HeaderBuffered + ": true\r\n"
 
 // numberedBody returns size bytes in which a misplaced part would be noticed.
 func numberedBody(size int) string {
@@ -68,10 +68,10 @@ func TestReadIsRetriedIfNodeFailsDuringResponse(t *testing.T) {
 		path, header string
 		size         int
 	}{
-		"large value":                  {"/kv/a", "", 1<<20 + 13},
-		"whole number of chunks":       {"/kv/a", "", 1 << 20},
-		"small transactional response": {"/report", transactional, 60_000},
-		"large transactional response": {"/report", transactional, 1<<20 + 13},
+		"large value":                 {"/kv/a", "", 1<<20 + 13},
+		"whole number of chunks":      {"/kv/a", "", 1 << 20},
+		"small response from a route": {"/report", buffered, 60_000},
+		"large response from a route": {"/report", buffered, 1<<20 + 13},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -83,7 +83,7 @@ func TestReadIsRetriedIfNodeFailsDuringResponse(t *testing.T) {
 					return
 				}
 				_, _ = io.WriteString(c, strings.Repeat("x", len(body)/2))
-				<-time.After(200 * time.Millisecond) // longer than the wait for an ordinary route's body
+				<-time.After(200 * time.Millisecond) // longer than the wait for a streamed body
 				_ = c.Close()
 			})
 			bal := startBalancer(t, cfg)
@@ -91,7 +91,7 @@ func TestReadIsRetriedIfNodeFailsDuringResponse(t *testing.T) {
 
 			resp := do(t, client(t), "GET", bal.url(tt.path), "")
 			wantEqual(t, "body is intact", resp.body == body, true)
-			wantHeader(t, resp, protocol.HeaderTransactional, "")
+			wantHeader(t, resp, protocol.HeaderBuffered, "")
 			eventually(t, "the memory to be released", func() bool { return bal.Status().Requests.BufferedBytes == 0 })
 		})
 	}
@@ -117,8 +117,8 @@ func TestSlowLargeResponseDoesNotTimeOut(t *testing.T) {
 	wantEqual(t, "body length", len(resp.body), parts*len(part))
 }
 
-// An ordinary route's output is forwarded as it arrives, even if the handler declares its length.
-func TestOrdinaryRouteIsNotBuffered(t *testing.T) {
+// A route's streamed output is forwarded as it arrives, even if the handler declares its length.
+func TestStreamedRouteIsNotBuffered(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1000, 1 << 20} {
 		cfg := rawNodesConfig(t, func(c net.Conn, _ int64) { _, _ = io.WriteString(c, responseHead(size, "")+"first") })

@@ -508,18 +508,21 @@ func TestNodeShutsDownIfDataDirDisappears(t *testing.T) {
 	})
 }
 
-// The balancer buffers a marked response, so an ordinary route must not be able to send the mark.
-func TestOnlyTransactionalResponsesAreMarked(t *testing.T) {
+// The balancer buffers a marked response, so a route that streams must not be able to send the mark.
+func TestOnlyBufferedResponsesAreMarked(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.HandleTx("/tx", func(*node.Tx, http.ResponseWriter, *http.Request) {})
-		n.Handle("/plain", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Dengine-Transactional", "true")
+		n.Handle("/plain", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		n.Handle("/stream", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Dengine-Buffered", "true")
+			w.(http.Flusher).Flush()
 		}))
 	})
 
 	for _, method := range []string{"GET", "POST"} {
-		wantHeader(t, method+" /tx", send(t, method, url+"/tx"), "Dengine-Transactional", "true")
-		wantHeader(t, method+" /plain", send(t, method, url+"/plain"), "Dengine-Transactional", "")
+		wantHeader(t, method+" /tx", send(t, method, url+"/tx"), "Dengine-Buffered", "true")
+		wantHeader(t, method+" /plain", send(t, method, url+"/plain"), "Dengine-Buffered", "true")
+		wantHeader(t, method+" /stream", send(t, method, url+"/stream"), "Dengine-Buffered", "")
 	}
 }

@@ -53,7 +53,7 @@ var hopByHop = []string{
 var (
 	replacedInRequests = newHeaderSet(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
 		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWithdraw, protocol.HeaderWaited)...)
-	replacedInResponses = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader, protocol.HeaderTransactional)...)
+	replacedInResponses = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader, protocol.HeaderBuffered)...)
 )
 
 // endToEnd lists the headers that must not appear in Connection (RFC 9110, section 7.6.1).

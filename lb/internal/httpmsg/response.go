@@ -43,12 +43,12 @@ type Response struct {
 	Upgrade   []byte // the protocol being switched to, if Status is 101
 
 	// These fields come from headers that dengine nodes set.
-	FromNode      bool
-	Transactional bool   // the response is from a transactional route
-	ErrorCode     []byte // see protocol.HeaderError
-	Outcome       protocol.Outcome
-	Sequence      uint64 // the write's sequence number if the state machine produced the result, or zero
-	Operations    int    // number of reads or writes in a batch; 0 for other requests
+	FromNode   bool
+	Buffered   bool   // see protocol.HeaderBuffered
+	ErrorCode  []byte // see protocol.HeaderError
+	Outcome    protocol.Outcome
+	Sequence   uint64 // the write's sequence number if the state machine produced the result, or zero
+	Operations int    // number of reads or writes in a batch; 0 for other requests
 
 	parsed    fasthttp.ResponseHeader
 	chunks    http1.ChunkReader
@@ -200,7 +200,7 @@ func (r *Response) readFields() error {
 	r.options = r.options[:0]
 	r.Upgrade = nil
 	r.FromNode = false
-	r.Transactional = false
+	r.Buffered = false
 	r.ErrorCode = nil
 	r.Outcome = ""
 	r.Sequence = 0
@@ -217,8 +217,8 @@ func (r *Response) readFields() error {
 			r.KeepAlive = false // the connection is, or is about to be, tied to one user
 		case http1.EqualFold(name, protocol.HeaderNode):
 			r.FromNode = true
-		case http1.EqualFold(name, protocol.HeaderTransactional):
-			r.Transactional = true
+		case http1.EqualFold(name, protocol.HeaderBuffered):
+			r.Buffered = true
 		case http1.EqualFold(name, protocol.HeaderError):
 			r.ErrorCode = value
 		case http1.EqualFold(name, protocol.HeaderOutcome):

@@ -34,7 +34,7 @@ func (x *exchange) bufferResponse(conn *pool.Conn) error {
 // isBodyReady reports whether the backend had the whole body when it sent the headers. If so, waiting
 // for the body does not hold back any output, and a pause means that the backend is in trouble.
 func (x *exchange) isBodyReady() bool {
-	return !x.isAppRequest || (x.isRoute && x.buffers.response.Transactional)
+	return !x.isAppRequest || (x.isRoute && x.buffers.response.Buffered)
 }
 
 // isBuffered reports whether the attempt has read the whole response body.

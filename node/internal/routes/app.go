@@ -44,7 +44,7 @@ func (a *app) Serve(r httpapi.AppRequest) {
 	case isTx:
 		defer a.table.running.leave()
 		resp := a.serveTx(r, req, route)
-		resp.IsTransactional = true
+		resp.IsBuffered = true
 		r.Respond(resp)
 	default:
 		a.servePlain(r, req, sync.OnceFunc(a.table.running.leave))

@@ -97,6 +97,7 @@ func (a *app) servePlain(r httpapi.AppRequest, req *http.Request, leave func()) 
 	case start.abandoned:
 		resp = r.API.Fail(errAbandoned, true)
 	}
+	resp.IsBuffered = start.rest == nil
 	r.Respond(resp)
 	if start.closeConn {
 		x.Response.SetConnectionClose()
