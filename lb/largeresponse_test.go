@@ -36,8 +36,13 @@ func responseHead(length int, extra string) string {
 // client request, with the number of such requests so far.
 func rawNodesConfig(t *testing.T, respond func(c net.Conn, attempt int64)) lb.Config {
 	t.Helper()
+	return rawConfig(t, startNodes(t)[:2], new(atomic.Bool), respond)
+}
+
+// rawConfig is like rawNodesConfig but uses the given nodes, which ignore probes while congested is set.
+func rawConfig(t *testing.T, nodes []*fakeNode, congested *atomic.Bool, respond func(c net.Conn, attempt int64)) lb.Config {
+	t.Helper()
 	var attempts atomic.Int64
-	nodes := startNodes(t)[:2]
 	for _, n := range nodes {
 		n.update(func(r *healthcheck.Report) { r.Routes = true })
 	}
@@ -51,11 +56,12 @@ func rawNodesConfig(t *testing.T, respond func(c net.Conn, attempt int64)) lb.Co
 				if err != nil {
 					return
 				}
-				if req.UserAgent() == "dengine-lb" {
+				switch {
+				case req.UserAgent() != "dengine-lb":
+					respond(c, attempts.Add(1))
+				case !congested.Load():
 					_, _ = io.WriteString(c, okResponse)
-					continue
 				}
-				respond(c, attempts.Add(1))
 			}
 		})
 	}
@@ -115,6 +121,48 @@ func TestSlowLargeResponseDoesNotTimeOut(t *testing.T) {
 	resp := do(t, client(t), "GET", bal.url("/kv/a"), "")
 	wantStatus(t, resp, 200)
 	wantEqual(t, "body length", len(resp.body), parts*len(part))
+}
+
+// On a congested link, the node's checks fail and one response can stall while another is arriving.
+func TestResponsesStayOnANodeThatIsStillSending(t *testing.T) {
+	t.Parallel()
+	const parts = 60
+	part := strings.Repeat("x", 2000)
+	nodes := startNodes(t)[:2]
+	makeUnready(nodes[1])
+
+	var started atomic.Int64
+	var congested atomic.Bool
+	finish := newGate(t)
+	cfg := rawConfig(t, nodes, &congested, func(c net.Conn, attempt int64) {
+		_, _ = io.WriteString(c, responseHead(parts*len(part), "")+part)
+		started.Add(1)
+		if attempt == 1 {
+			finish.wait()
+		}
+		for range parts - 1 {
+			if attempt == 2 {
+				<-time.After(50 * time.Millisecond)
+			}
+			_, _ = io.WriteString(c, part)
+		}
+	})
+	lb.Tune(&cfg).ReadAttemptTimeout = time.Second
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, "")
+
+	stalled := doAsync(client(t), "GET", bal.url("/kv/a"), "")
+	eventually(t, "the first response to start", func() bool { return started.Load() == 1 })
+	slow := doAsync(client(t), "GET", bal.url("/kv/b"), "")
+	eventually(t, "the second response to start", func() bool { return started.Load() == 2 })
+	congested.Store(true)
+	nodes[1].becomeLeader(3)
+	makeUnready(nodes[0])
+
+	wantStatus(t, await(t, slow), 200)
+	finish.release()
+	wantStatus(t, await(t, stalled), 200)
+	wantEqual(t, "read failovers", bal.Status().Requests.ReadFailovers, 0)
 }
 
 // A route's streamed output is forwarded as it arrives, even if the handler declares its length.

@@ -71,14 +71,15 @@ func (x *exchange) readLargeBody(conn *pool.Conn, length int) error {
 	return nil
 }
 
-// readBodyPart fills p from the response body. As long as data keeps arriving, the backend is
-// neither timed out nor considered hung, because another one would be no faster over a slow link.
+// readBodyPart fills p from the response body. Any progress restarts the attempt's timeout and
+// shows all pending reads that the backend is alive, even if they are stuck behind this one on a slow
+// link.
 func (x *exchange) readBodyPart(conn *pool.Conn, p []byte) error {
+	x.attempt.receiving = true
 	for len(p) > 0 {
 		if conn.Reader.Buffered() == 0 {
-			now := time.Now()
-			x.attempt.deadline = now.Add(x.timeout())
-			x.attempt.respondedAt = now
+			x.attempt.deadline = time.Now().Add(x.timeout())
+			x.attempt.backend.Outlier.RecordResponse()
 		}
 
 		n, err := conn.Reader.Read(p)

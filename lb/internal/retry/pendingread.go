@@ -6,6 +6,7 @@ import "time"
 // read a second time, so we do it when the backend is hung but not when it is merely slow.
 type PendingRead struct {
 	Unusable       bool          // the backend is down or cannot serve the read, and another one can
+	Receiving      bool          // the response body has started to arrive
 	HasAlternative bool          // an untried backend is ready and not hung
 	Age            time.Duration // time since the attempt started
 	Idle           time.Duration // time since the backend last answered any request, capped at Age
@@ -26,8 +27,13 @@ const (
 // Next returns the action to take for the read.
 func (r PendingRead) Next() Step {
 	limit := r.HungAfter()
+
+	// A large response can fill a slow link and make the backend's checks time out, but it would do the
+	// same to the next backend.
+	isProgressing := r.Receiving && r.Idle < limit
+
 	switch {
-	case r.Unusable:
+	case r.Unusable && !isProgressing:
 		return StepFailOver
 	case !r.HasAlternative || r.Idle < limit/2:
 		return StepWait

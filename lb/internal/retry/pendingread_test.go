@@ -21,6 +21,8 @@ func TestReadFailsOverOnlyFromHungOrUnusableBackend(t *testing.T) {
 		"old read, backend briefly idle":   {PendingRead{HasAlternative: true, Age: 20 * s, Idle: s, ProbeAge: s / 2}, StepWait},
 		"old read, backend long idle":      {PendingRead{HasAlternative: true, Age: 20 * s, Idle: 5 * s, ProbeAge: 3 * s}, StepHung},
 		"fails its checks":                 {PendingRead{Unusable: true, HasAlternative: true}, StepFailOver},
+		"fails its checks while sending":   {PendingRead{Unusable: true, Receiving: true, Age: s, Idle: s / 10}, StepWait},
+		"fails its checks, stops sending":  {PendingRead{Unusable: true, Receiving: true, Age: s, Idle: s}, StepFailOver},
 		"fails its checks, no alternative": {PendingRead{Unusable: true}, StepFailOver},
 	} {
 		c.in.AttemptTimeout = s
