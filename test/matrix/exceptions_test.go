@@ -36,7 +36,9 @@ var exceptions = []exception{
 	{"A read that the same node loses twice", func(_ row, f fault, got *failure) bool {
 		return f.is(exceededCrashDuration) && got.status == http.StatusBadGateway
 	}},
-	{"A read with `since`", nil},
+	{"A read with `since`", func(_ row, f fault, got *failure) bool {
+		return f.is(reloadedSnapshots) && got.status == http.StatusGone
+	}},
 	{"A request or response that the balancer cannot buffer", nil},
 	{"A request that outlasts a timeout", func(r row, f fault, got *failure) bool {
 		gaveUp := f.is(exceededHoldTimeout) && got.took >= holdTimeout && got.status >= http.StatusInternalServerError

@@ -35,6 +35,10 @@ const (
 	exceededHoldTimeout
 	exceededShutdownTimeout
 	exceededCrashDuration
+
+	// A trial adds this effect if it runs long enough for the nodes to take snapshots, and then leaves
+	// only nodes that have restarted from one.
+	reloadedSnapshots
 )
 
 // The limits behind the exceptions to guarantee 5.

@@ -51,6 +51,8 @@ type trial struct {
 	failed  *harness.Process // a node that must not be asked anything, because it may be frozen
 	exposed map[string]bool  // names of the rows that had a request in flight at a fault
 	stop    func()           // stops the clients and waits for them
+
+	reloaded map[*harness.Process]bool // nodes that had a snapshot when they stopped
 }
 
 // newTrial starts a cluster and prepares the clients, but does not start them.
@@ -64,7 +66,10 @@ func newTrial(t *testing.T, f fault, o harness.Options, secure bool) *trial {
 	c := harness.Start(t, o)
 
 	balancer := endpoint{addr: c.Frontend, tls: c.TLS, token: token}
-	tr := &trial{Cluster: c, t: t, fault: f, balancer: &conn{endpoint: balancer}, exposed: map[string]bool{}}
+	tr := &trial{
+		Cluster: c, t: t, fault: f, balancer: &conn{endpoint: balancer},
+		exposed: map[string]bool{}, reloaded: map[*harness.Process]bool{},
+	}
 	etag := seed(t, tr.balancer)
 	tr.balancer.close()
 	for _, p := range c.Nodes {
@@ -169,7 +174,25 @@ func (tr *trial) strike(inject func()) {
 	}
 	tr.t.Logf("%s: injecting the fault", time.Now().Format(timeFormat))
 	inject()
+	tr.checkReloads()
 	time.Sleep(trailTime)
+}
+
+// checkReloads records which of the stopped nodes will restart from a snapshot, and adds the
+// reloadedSnapshots effect once the cluster depends on such nodes alone.
+func (tr *trial) checkReloads() {
+	for _, p := range tr.Nodes {
+		snapshots, _ := os.ReadDir(filepath.Join(p.Dir, "snapshots")) // on error, assume that there are none
+		if !p.Running() && len(snapshots) > 0 {
+			tr.reloaded[p] = true
+		}
+	}
+
+	remembers := func(p *harness.Process) bool { return p.Running() && !tr.reloaded[p] }
+	if len(tr.reloaded) > len(tr.Nodes)/2 && !slices.ContainsFunc(tr.Nodes, remembers) {
+		tr.t.Log("the remaining nodes have restarted from snapshots, so they may have forgotten older changes")
+		tr.fault.effects |= reloadedSnapshots
+	}
 }
 
 // hurry makes the clients in the selected rows stop pausing, and lets the others pause again.

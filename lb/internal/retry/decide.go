@@ -179,7 +179,7 @@ func decideResponse(s Situation) Verdict {
 		return Forward
 	case a.Status == fasthttp.StatusGone && !s.IsAppRequest && s.HasAlternative:
 		return RetryOther // a node that has just loaded a snapshot remembers fewer changes than the others
-	case a.Status != fasthttp.StatusServiceUnavailable:
+	case a.Status != fasthttp.StatusServiceUnavailable && !a.Unready:
 		return Forward
 	case s.Class == Write && !a.temporarilyRejected(), s.IsAppRequest && a.Outcome != protocol.NotApplied:
 		return Forward // a service may have its own reasons for a 503
