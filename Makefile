@@ -76,9 +76,11 @@ test: ## run the unit tests, the main simulator scenarios and the README's comma
 	@$(GOTEST) $(QUICK)
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
+# The matrix runs by itself, because its clusters and their simulated links need most of two cores.
 test-slow: ## run the tests that "make test" skips (4 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
-	@$(GOTEST) -skip=$(ESSENTIAL_PATTERN) $(SLOW)
+	@$(GOTEST) -skip=$(ESSENTIAL_PATTERN) $(filter-out %/test/matrix,$(shell $(GO) list $(SLOW)))
+	@$(GOTEST) -parallel=3 ./test/matrix
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
 test-all: test test-slow ## run every test once (6 to 7 minutes)
@@ -94,7 +96,7 @@ race-short: ## run one chaos round and the short concurrency tests with -race (3
 # FAULT=kill-leader,no- selects faults by the start of their names. SECURE=1 uses TLS and tokens.
 # PARALLEL=3 is the number of clusters that run at once.
 comma := ,
-matrix: ## run every kind of request against every kind of fault (4 minutes)
+matrix: ## run every kind of request against every kind of fault (3 minutes)
 	@$(GOTEST) -v -parallel=$(or $(PARALLEL),3) -run='TestNoRequestNoticesAFault/^($(subst $(comma),|,$(FAULT)))' ./test/matrix -full $(if $(SECURE),-secure)
 
 # MINUTES=10 sets how long to run random schedules. SCHEDULES=2000 runs a fixed number instead, and SEED=1 sets the first seed.
