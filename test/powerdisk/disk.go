@@ -15,6 +15,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
+	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -100,6 +102,22 @@ func mount(t harness.T) (*Disk, error) {
 
 // Path returns the mount point.
 func (d *Disk) Path() string { return d.path }
+
+// Contents returns a copy of the file at the given path under the mount point, or nil if there is no
+// such file. Unlike os.ReadFile, it is safe to call while the disk is frozen. A read through the kernel
+// can wait forever for a page that is locked by a frozen write, or by memory compaction behind one.
+func (d *Disk) Contents(path string) []byte {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	f := d.root.file
+	for name := range strings.SplitSeq(strings.TrimPrefix(path, d.path+"/"), "/") {
+		if f = f.names[name]; f == nil {
+			return nil
+		}
+	}
+	return slices.Clone(f.data)
+}
 
 // Freeze blocks all modifications until Cut or Thaw is called. A blocked operation has no effect if
 // its process is killed in the meantime.
