@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// If a heartbeat from the old leader arrives while a voter is storing the next term, raft reports
-// the old leader as the leader of the new term. The voter must still follow the real one.
+// A heartbeat from the old leader arrives while a voter is storing the next term. The voter must
+// follow the new leader, and not take the old one for the leader of that term.
 func TestVoterFollowsNewLeaderDespiteLateHeartbeat(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {

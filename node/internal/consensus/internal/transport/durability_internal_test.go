@@ -17,6 +17,7 @@ import (
 type slowLog struct{ written chan struct{} }
 
 func (slowLog) SnapshotEnd() (index, term uint64) { return 0, 0 }
+func (slowLog) DuringTerm(uint64, func()) bool    { return false }
 func (slowLog) LowOnSpace() bool                  { return false }
 func (slowLog) GetLog(uint64, *raft.Log) error    { return raft.ErrLogNotFound }
 

@@ -84,9 +84,9 @@ func (t *Transport) recordLeader(message any, currentTerm uint64) {
 }
 
 // confirmedLeader returns raft's current leader, or "" if we can't confirm that it is the leader of
-// the given term. raft v1.7.3 keeps handling heartbeats while its main loop is persisting a new
-// term. This can leave it reporting the old leader with the new term until it hears from the new
-// leader.
+// the given term. raft v1.7.3 clears the leader before it persists a new term, and a heartbeat can
+// set it again in between. raft then reports the old leader with the new term until it hears from
+// the new leader.
 func (t *Transport) confirmedLeader(r *raft.Raft, term uint64) raft.ServerID {
 	_, leader := r.LeaderWithID()
 	if leader != t.cfg.Self && t.lastLeader.Load() != (leadership{leader, term}) {

@@ -84,21 +84,34 @@ func clampCommit(req *raft.AppendEntriesRequest) (commit uint64) {
 
 // SetHeartbeatHandler implements raft.Transport. handle is a fast path that bypasses raft's main
 // loop, which may be blocked on the disk.
-//
-// A heartbeat that changes the term must still go through the main loop. Otherwise, if the disk
-// stalled across two elections, raft could persist the terms out of order and revert to the earlier
-// one, in which it may have voted for a different candidate.
 func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
-	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
-		if !t.admit(rpc) {
-			return
-		}
-		if t.canUseFastPath(rpc.Command.(*raft.AppendEntriesRequest).Term) {
-			t.handleHeartbeat(rpc, handle)
-			return
-		}
-		t.deliver(rpc)
-	})
+	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) { t.routeHeartbeat(rpc, handle) })
+}
+
+// routeHeartbeat passes a heartbeat to handle if that cannot change the term, and to raft's main
+// loop otherwise. If both set the term at once, raft could revert to the earlier one, in which it
+// may have voted for a different candidate.
+//
+// Checking the state is not enough, because the main loop can change it at any time. If handle
+// finds that the node has become a candidate, it sets the heartbeat's term again, so no later term
+// may begin until it returns.
+func (t *Transport) routeHeartbeat(rpc raft.RPC, handle func(raft.RPC)) {
+	if !t.admit(rpc) {
+		return
+	}
+
+	r := t.cfg.Raft()
+	term, current := rpc.Command.(*raft.AppendEntriesRequest).Term, r.CurrentTerm()
+	fastPath := func() { t.handleHeartbeat(rpc, handle) }
+	if term < current { // raft rejects it without changing anything
+		fastPath()
+		return
+	}
+	if term == current && r.State() == raft.Follower && t.cfg.RaftLog.DuringTerm(term, fastPath) {
+		return
+	}
+
+	t.deliver(rpc)
 }
 
 // handleHeartbeat passes a heartbeat to handle, and flags the response if raft's main loop is
@@ -152,14 +165,6 @@ func (t *Transport) send(rpc raft.RPC) error {
 		case <-time.After(diskCheckInterval):
 		}
 	}
-}
-
-// canUseFastPath reports whether raft can handle a heartbeat for the given term without writing to
-// disk.
-func (t *Transport) canUseFastPath(term uint64) bool {
-	r := t.cfg.Raft()
-	current := r.CurrentTerm()
-	return term < current || (term == current && r.State() == raft.Follower)
 }
 
 // Consumer implements raft.Transport.

@@ -126,6 +126,7 @@ type Config struct {
 type RaftLog interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error
+	DuringTerm(term uint64, f func()) bool
 	LowOnSpace() bool
 	SnapshotEnd() (index, term uint64)
 }
