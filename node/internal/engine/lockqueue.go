@@ -154,11 +154,12 @@ func (n *Node) offer(ctx context.Context, key string) {
 		return
 	}
 
-	for count := 1; ; count *= 2 {
-		claim, ok := n.queues.wake(key, count)
-		if !ok {
+	for limit := 1; ; {
+		woken, claim := n.queues.wake(key, limit)
+		if woken == 0 {
 			return
 		}
+		limit = 2 * woken
 
 		select {
 		case <-time.After(min(max(claim, minClaim), maxClaim)):
@@ -212,20 +213,20 @@ func (q *lockQueues) leave(w *queuedWaiter) {
 	}
 }
 
-// wake wakes and removes the first count waiters, and returns their longest claim. It returns false
-// if there are none.
-func (q *lockQueues) wake(key string, count int) (claim time.Duration, ok bool) {
+// wake wakes and removes up to limit waiters from the front of the queue. It returns their number
+// and their longest claim.
+func (q *lockQueues) wake(key string, limit int) (woken int, claim time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
 	queue := q.byKey[key]
-	count = min(count, len(queue))
-	for _, w := range queue[:count] {
+	woken = min(limit, len(queue))
+	for _, w := range queue[:woken] {
 		claim = max(claim, w.Claim)
 		close(w.woken)
 	}
-	q.byKey[key] = queue[count:]
-	return claim, count > 0
+	q.byKey[key] = queue[woken:]
+	return woken, claim
 }
 
 // removeIfEmpty removes the key's queue if it has no waiters, and reports whether it did.

@@ -61,6 +61,18 @@ func TestUnclaimedVacancyIsOfferedToTwiceAsManyWaiters(t *testing.T) {
 	}
 }
 
+// The number of waiters to wake used to double in every round, until it overflowed.
+func TestWaiterCanRejoinWithoutEverClaimingKey(t *testing.T) {
+	t.Parallel()
+	n := startWithHeldLock(t)
+
+	for range bits.UintSize + 1 {
+		if err := n.AwaitVacancy(t.Context(), engine.Waiter{Key: "absent"}, nil); err != nil {
+			t.Fatalf("AwaitVacancy = %v, want nil", err)
+		}
+	}
+}
+
 func TestQueueIsRemovedAfterItsWaitersLeave(t *testing.T) {
 	t.Parallel()
 	n := startWithHeldLock(t)
