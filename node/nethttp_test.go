@@ -314,6 +314,40 @@ func TestTransactionFailsIfResponseHasWrongContentLength(t *testing.T) {
 	wantHeader(t, "HEAD", head, "Stored", "abc")
 }
 
+func TestUploadedFilesAreRemovedAfterHandlerReturns(t *testing.T) {
+	t.Parallel()
+	reportPath := func(w http.ResponseWriter, r *http.Request) {
+		if err := r.ParseMultipartForm(0); err != nil { // keep no file in memory
+			t.Error(err)
+			return
+		}
+		file, _, err := r.FormFile("photo")
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer file.Close()
+		io.WriteString(w, file.(*os.File).Name())
+	}
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.Handle("/plain", http.HandlerFunc(reportPath))
+		n.HandleTx("/tx", func(_ *node.Tx, w http.ResponseWriter, r *http.Request) { reportPath(w, r) })
+	})
+
+	const form = "--b\r\nContent-Disposition: form-data; name=photo; filename=a.jpg\r\n\r\npixels\r\n--b--\r\n"
+	for _, route := range []string{"/plain", "/tx"} {
+		resp, err := harness.Do(http.DefaultClient, "POST", url+route, form, "Content-Type: multipart/form-data; boundary=b")
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantStatus(t, route, resp, http.StatusOK)
+
+		if _, err := os.Stat(resp.Body); !errors.Is(err, os.ErrNotExist) {
+			t.Errorf("%s: os.Stat(%q) = %v, want the file to be gone", route, resp.Body, err)
+		}
+	}
+}
+
 // The request body limit for ordinary routes must match docs/guides/go-service.md.
 func TestNodeLimitsRequestBodySize(t *testing.T) {
 	t.Parallel()

@@ -136,6 +136,10 @@ func (a *app) callHandler(h http.Handler, w http.ResponseWriter, req *http.Reque
 			a.node.Log().Error("application handler panicked", zap.String("method", req.Method),
 				zap.String("pattern", req.Pattern), zap.Any("panic", recovered), zap.Stack("stack"))
 		}
+
+		if req.MultipartForm != nil {
+			_ = req.MultipartForm.RemoveAll() // as in net/http; the handler may have moved the files
+		}
 		finish(returned)
 	}()
 
