@@ -44,7 +44,7 @@ type request struct {
 	isWrite        bool
 	isRenewal      bool    // must never wait for other calls
 	idempotencyKey string  // optional; shared by all attempts
-	series         *series // the series that generated idempotencyKey, if any
+	series         *series // the series that generated idempotencyKey or batchKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
 	// Timeout settings. Defaults are applied by withTimeouts.

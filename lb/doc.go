@@ -19,6 +19,6 @@
 //     and sets Date on responses.
 //   - It drops trailers, and forwards interim (1xx) responses only for requests without a body.
 //
-// This package contains the configuration, listeners, draining and admin endpoints. See DESIGN.md
-// for the internal packages.
+// This package contains the configuration, listeners, draining and admin endpoints. See
+// ARCHITECTURE.md for the internal packages.
 package lb

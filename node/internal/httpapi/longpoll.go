@@ -16,7 +16,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// permissionCheckInterval is how often a long poll rechecks its token's permissions.
+// permissionCheckInterval is how often a long poll that is waiting for a change rechecks its token's
+// permissions. Every poll is also authorized again before it responds.
 const permissionCheckInterval = 2 * time.Second
 
 // argQueue makes a long poll for a key wait in line until the key is absent. Its value is how long
