@@ -134,3 +134,24 @@ func TestDirectAppendWaitsForQueuedEntries(t *testing.T) {
 		}
 	})
 }
+
+// raft acknowledges no writes while it stores a configuration change, so on a slow disk the change
+// must not wait for more appends than necessary.
+func TestDirectAppendSharesWriteWithQueuedEntries(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const appendTime = time.Second
+		s := openTestStore(t, t.TempDir(), func(c *Config) {
+			c.BeforeWrite = func(int) error { time.Sleep(appendTime); return nil }
+		})
+		must(t, s.queue.add(entries(1, 1), s.append))
+		synctest.Wait() // for the first append to begin
+		must(t, s.queue.add(entries(2, 2), s.append))
+
+		start := time.Now()
+		must(t, s.StoreLogs(entries(3, 3)))
+
+		if took, want := time.Since(start), 2*appendTime; took != want {
+			t.Errorf("StoreLogs took %v, want %v", took, want)
+		}
+	})
+}
