@@ -34,6 +34,11 @@ type writeBehind struct {
 // errNotDurable is returned by await if it is cancelled before the entries reach the disk.
 var errNotDurable = errors.New("not on this node's disk yet")
 
+// maxNoopDelay is how long a new leader's no-op entry waits for the command that starts its term.
+// That command follows at once, and the leader cannot serve anything until both are on disk, so they
+// should share an append. With two, the leader's disk would also seem to be half as fast as it is.
+const maxNoopDelay = 10 * time.Millisecond
+
 // add queues logs to be passed to write in the background. If an earlier write failed, it returns
 // that error instead. It is only called from raft's main loop.
 func (b *writeBehind) add(logs []*raft.Log, write func([]*raft.Log) error) error {
@@ -44,11 +49,26 @@ func (b *writeBehind) add(logs []*raft.Log, write func([]*raft.Log) error) error
 	}
 
 	b.logs = append(b.logs, logs...)
-	if !b.running {
-		b.running = true
-		b.wg.Go(func() { b.run(write) })
+	if len(b.logs) == 1 && b.logs[0].Type == raft.LogNoop {
+		time.AfterFunc(maxNoopDelay, func() {
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			b.start(write)
+		})
+		return nil
 	}
+
+	b.start(write)
 	return nil
+}
+
+// start starts the run goroutine if it is needed. The caller must hold b.mu.
+func (b *writeBehind) start(write func([]*raft.Log) error) {
+	if b.running || len(b.logs) == 0 || b.err != nil {
+		return
+	}
+	b.running = true
+	b.wg.Go(func() { b.run(write) })
 }
 
 // run writes entries until the queue is empty or a write fails. Entries that arrive during a write

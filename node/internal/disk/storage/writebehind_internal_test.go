@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -154,4 +155,31 @@ func TestDirectAppendSharesWriteWithQueuedEntries(t *testing.T) {
 			t.Errorf("StoreLogs took %v, want %v", took, want)
 		}
 	})
+}
+
+func TestNoopEntryWaitsBrieflyToShareWrite(t *testing.T) {
+	noop := &raft.Log{Index: 1, Type: raft.LogNoop}
+	command := &raft.Log{Index: 2, Type: raft.LogCommand}
+	for name, logs := range map[string][]*raft.Log{"alone": {noop}, "followed by a command": {noop, command}} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var b writeBehind
+				var sizes []int
+				write := func(logs []*raft.Log) error {
+					sizes = append(sizes, len(logs))
+					return nil
+				}
+
+				for _, l := range logs {
+					must(t, b.add([]*raft.Log{l}, write))
+					synctest.Wait()
+				}
+				must(t, b.flush())
+
+				if want := []int{len(logs)}; !slices.Equal(sizes, want) {
+					t.Errorf("entries per disk write = %v, want %v", sizes, want)
+				}
+			})
+		})
+	}
 }
