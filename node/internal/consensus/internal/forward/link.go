@@ -3,6 +3,7 @@ package forward
 import (
 	"context"
 	"errors"
+	"io"
 	"net/rpc"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
@@ -75,7 +76,7 @@ func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
 		return err
 	}
 	context.AfterFunc(l.ctx, func() { l.conn.Close() })
-	l.client = rpc.NewClient(l.conn)
+	l.client = rpc.NewClient(closeOnReadError{l.conn})
 
 	l.conn.BeginWait()
 	defer l.conn.EndWait()
@@ -85,6 +86,19 @@ func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
 
 	close(l.opened)
 	return nil
+}
+
+// closeOnReadError closes a connection as soon as a read fails, which interrupts any blocked write.
+// net/rpc doesn't fail its pending calls until that write returns. It waits on a sync.Mutex, which
+// would also stop the simulator's clock.
+type closeOnReadError struct{ io.ReadWriteCloser }
+
+func (c closeOnReadError) Read(b []byte) (int, error) {
+	n, err := c.ReadWriteCloser.Read(b)
+	if err != nil {
+		c.Close()
+	}
+	return n, err
 }
 
 // propose sends p to the leader. An RPC error closes the link, but the leader may still have
