@@ -46,7 +46,7 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 
 // maxWriteExtension is how much longer than Config.WriteTimeout a write can wait while the log is
 // advancing. The total must stay below the 30 s that the balancer waits for a node.
-const maxWriteExtension = 15 * time.Second
+const maxWriteExtension = 18 * time.Second
 
 // withWriteTimeout returns a context that is cancelled with cause context.DeadlineExceeded when a
 // write should give up. It must only be called while raft is running.
