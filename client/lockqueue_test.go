@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"sync"
@@ -23,17 +24,21 @@ func TestHandOverCostsFewRequestsDespiteManyWaiters(t *testing.T) {
 		return forward
 	})
 
+	// If a client fails to release the lock, the others would wait an hour for it to expire.
+	ctx, abort := context.WithCancelCause(t.Context())
+	defer abort(nil)
+
 	var wg sync.WaitGroup
 	for range clients {
 		db := clientFor(t, client.Config{URLs: []string{url}, Timeout: harness.WaitTimeout})
 		wg.Go(func() {
 			for range rounds {
-				lock, err := db.Lock(t.Context(), "a", time.Hour)
+				lock, err := db.Lock(ctx, "a", time.Hour)
 				if err == nil {
 					err = lock.Release()
 				}
 				if err != nil {
-					t.Error(err)
+					abort(err)
 					return
 				}
 			}
@@ -41,6 +46,9 @@ func TestHandOverCostsFewRequestsDespiteManyWaiters(t *testing.T) {
 	}
 	wg.Wait()
 
+	if err := context.Cause(ctx); err != nil {
+		t.Fatal(err)
+	}
 	if got := requests.Load() / (clients * rounds); got > 15 {
 		t.Errorf("requests per hand-over = %d, want at most 15", got)
 	}

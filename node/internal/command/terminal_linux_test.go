@@ -35,7 +35,10 @@ func TestProgressIsOnlyShownOnTerminal(t *testing.T) {
 
 	writeOneItem(terminal)
 	io.WriteString(terminal, "$")
-	echo, _ := bufio.NewReader(terminal).ReadString('$') // the terminal echoes what is written to it
+	echo, err := bufio.NewReader(terminal).ReadString('$')
+	if err != nil {
+		harness.Skip(t, "this kernel's pseudoterminals don't echo what is written to them:", err)
+	}
 	checkOutput(t, "progress", echo, "working")
 }
 
