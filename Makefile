@@ -70,10 +70,13 @@ ESSENTIAL_PATTERN := '^($(subst $() ,|,$(ESSENTIAL)))$$'
 # Tests that cannot run on this machine append a NOT TESTED line to this file.
 test test-slow: export DENGINE_TEST_SKIPS = $(CURDIR)/$(BIN)/skipped-$@.txt
 
+# The client's tests run by themselves. They put a cluster under load with real timeouts, and next to three
+# other packages they run several times slower under gVisor.
 test: ## run the unit tests, the main simulator scenarios and the README's commands (3 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(GOTEST) -run=$(ESSENTIAL_PATTERN) $(ESSENTIAL_PACKAGES)
-	@$(GOTEST) $(QUICK)
+	@$(GOTEST) $(filter-out %/client,$(QUICK))
+	@$(GOTEST) ./client
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
 # The matrix runs by itself, because its clusters and their simulated links need most of two cores.
