@@ -215,13 +215,18 @@ func noMajority(duration time.Duration, ways ...failover.Fault) func(*trial) {
 
 // noFollowers kills both followers, so that the leader steps down with writes in its log.
 func noFollowers(tr *trial) {
-	followers := tr.Followers()
+	leader, followers := tr.Leader(), tr.Followers()
 	tr.strike(func() {
 		for _, p := range followers {
 			p.Kill()
 		}
 	})
 	time.Sleep(4 * time.Second)
+
+	harness.Until(tr.t, "the leader to step down", func() bool {
+		report, err := tr.Role(leader)
+		return err == nil && !report.Primary
+	})
 	startAll(tr, followers)
 }
 
