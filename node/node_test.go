@@ -46,6 +46,9 @@ func setupCounter(n *node.Node) {
 		case "recovered": // like a router's recovery middleware after a panic
 			fmt.Fprint(w, "half a response")
 			w.WriteHeader(http.StatusInternalServerError)
+		case "timed-out": // like a router's timeout middleware
+			fmt.Fprint(w, "half a response")
+			w.WriteHeader(http.StatusRequestTimeout)
 		case "long":
 			w.Write(make([]byte, 70_000))
 		case "values":
@@ -181,7 +184,7 @@ func TestFailedHandlerCommitsNothing(t *testing.T) {
 	c := nodetest.Start(t, setupCounter)
 
 	for query, status := range map[string]int{
-		"panic": 500, "recovered": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409,
+		"panic": 500, "recovered": 500, "timed-out": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409,
 	} {
 		resp := send(t, "POST", c.URL+"/count?"+query)
 		wantStatus(t, "POST /count?"+query, resp, status)

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/dengine/dengine/node"
@@ -72,4 +75,95 @@ func TestUpdateIsRejectedInsideHandler(t *testing.T) {
 	if err := <-afterCommit; err != nil {
 		t.Errorf("Update in an OnCommit callback: %v", err)
 	}
+}
+
+// callAtDepth calls f below the given number of extra stack frames.
+func callAtDepth(depth int, f func()) {
+	if depth == 0 {
+		f()
+		return
+	}
+	callAtDepth(depth-1, f)
+}
+
+// Compression middleware starts the response in a deferred call. A router's recovery middleware then
+// swallows the panic without setting a status.
+func TestResponseStartedDuringPanicCommitsNothing(t *testing.T) {
+	t.Parallel()
+	responders := map[string]func(http.ResponseWriter){
+		"status": func(w http.ResponseWriter) { w.WriteHeader(http.StatusOK) },
+		"body":   func(w http.ResponseWriter) { fmt.Fprint(w, "trailer") },
+		"deep":   func(w http.ResponseWriter) { callAtDepth(100, func() { fmt.Fprint(w, "trailer") }) },
+	}
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/{name}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+			defer func() { _ = recover() }()
+			defer responders[r.PathValue("name")](w)
+
+			tx.Put(r.PathValue("name"), "written")
+			if r.URL.Query().Has("panic") {
+				panic("no such account")
+			}
+		})
+	})
+
+	for name := range responders {
+		wantStatus(t, name+" during a panic", send(t, "POST", url+"/"+name+"?panic"), 500)
+		if got := get(t, n, name); got != "" {
+			t.Errorf("%s: value after a panic = %q, want none", name, got)
+		}
+		wantStatus(t, name+" without a panic", send(t, "POST", url+"/"+name), 200)
+	}
+}
+
+// Timeout middleware responds and returns while the real handler is still running.
+func TestAbandonedHandlerCommitsNothing(t *testing.T) {
+	t.Parallel()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/{status}", func(_ *node.Tx, w http.ResponseWriter, r *http.Request) {
+			status, _ := strconv.Atoi(r.PathValue("status"))
+			w.WriteHeader(status)
+
+			halfway := make(chan struct{})
+			handlers.Go(func() {
+				for i := range 2000 {
+					if i == 1000 {
+						close(halfway)
+					}
+					node.RequestTx(r).Get(fmt.Sprint("row", i))
+					node.RequestTx(r).Put("late", "written")
+					fmt.Fprint(w, ".")
+				}
+
+				<-r.Context().Done()
+				node.RequestTx(r).Put("late", "written")
+			})
+			<-halfway
+		})
+	})
+
+	for _, status := range []int{408, 429, 499, 504} {
+		path := fmt.Sprint("/", status)
+		wantStatus(t, path, send(t, "POST", url+path, "Idempotency-Key: "+path), status)
+		if got := get(t, n, "late"); got != "" {
+			t.Fatalf("value after status %d = %q, want none", status, got)
+		}
+	}
+}
+
+func TestTimeoutResponseIsNotReplayed(t *testing.T) {
+	t.Parallel()
+	var runs atomic.Int64
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) {
+			if runs.Add(1) == 1 {
+				w.WriteHeader(http.StatusRequestTimeout)
+			}
+		})
+	})
+
+	wantStatus(t, "first attempt", send(t, "POST", url, "Idempotency-Key: k"), 408)
+	wantStatus(t, "retry", send(t, "POST", url, "Idempotency-Key: k"), 200)
 }

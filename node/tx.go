@@ -56,7 +56,7 @@ func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
 // Update fails with [ErrInvalid] if ctx belongs to a [Node.HandleTx] handler that is still running,
 // because its writes would be repeated each time the handler is rerun.
 func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
-	if ctx != nil && runningTx(ctx) != nil { // AwaitStart rejects a nil context
+	if ctx != nil && inHandler(ctx) { // AwaitStart rejects a nil context
 		return errUpdateInHandler
 	}
 
@@ -68,7 +68,7 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	var onCommit []func() // callbacks registered by the most recent run of f
 	result, err := n.engine.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		err := f(&Tx{tx})
-		onCommit = tx.CommitHooks()
+		onCommit = tx.Finish().CommitHooks
 		return err
 	})
 
@@ -122,8 +122,8 @@ func wrap(f func(*Tx) error) func(*txn.Tx) error {
 	return func(tx *txn.Tx) error { return f(&Tx{tx}) }
 }
 
-// Tx is a single run of a transaction. It reads from a consistent snapshot and sees its own writes. It
-// is not safe for concurrent use, and is valid only until the transaction's function returns.
+// Tx is a single run of a transaction. It reads from a consistent snapshot and sees its own writes.
+// Writes made after the transaction's function has returned are never committed.
 //
 // Keys are 1 to 4,096 bytes long. An Update can read up to 10,000 keys or ranges and write up to 10,000
 // keys. In total, its keys are limited to 1 MiB and its values to max-value-bytes. A write that exceeds

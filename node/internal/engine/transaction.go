@@ -179,15 +179,15 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	err = u.f(tx)
 	returned = true
 	if err != nil && !errors.Is(err, ErrNotYet) {
-		// Don't touch tx, since a handler that timed out may still be using it.
 		return false, err
 	}
 
+	record := tx.Finish()
 	t := u.command.Txn
 	t.Checks = tx.Checks()
-	t.Changes = tx.Changes()
+	t.Changes = record.Changes
 	t.Response = tx.Response
-	if txErr := cmp.Or(tx.Err(), context.Cause(ctx)); txErr != nil {
+	if txErr := cmp.Or(record.Err, context.Cause(ctx)); txErr != nil {
 		return false, consensus.NotApplied(txErr)
 	}
 
@@ -202,7 +202,7 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
 		return false, consensus.NotApplied(err)
 	}
-	if tx.WasBehind() { // the commit's checks would not catch this
+	if record.WasBehind { // the commit's checks would not catch this
 		err = u.confirmState(ctx)
 	}
 	return err == nil, err
@@ -261,9 +261,9 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 	tx := txn.NewReadOnly(n.state.Items(), n.Group.Cluster())
 	err := f(tx)
-	finished := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still be using tx
-	if finished && tx.Err() != nil {
-		err = readError{tx.Err()}
+	succeeded := err == nil || errors.Is(err, ErrNotYet)
+	if txErr := tx.Finish().Err; succeeded && txErr != nil {
+		err = readError{txErr}
 	}
 	return tx, err
 }

@@ -149,6 +149,3 @@ func (a *app) callHandler(h http.Handler, w http.ResponseWriter, req *http.Reque
 
 var errPanic = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
 	"this route's handler panicked; see the node's log for details")
-
-var errFailedLate = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
-	"this route's handler reported a server error after it had started a successful response")

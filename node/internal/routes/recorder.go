@@ -20,9 +20,6 @@ type recorder struct {
 	body    []byte
 	written int // body bytes that the handler tried to write
 
-	// failedLate is set if the handler reported a server error after starting a successful response.
-	failedLate bool
-
 	// Captured from header by WriteHeader.
 	headerLines   []byte // in wire format
 	contentLength int    // negative if not set
@@ -51,9 +48,6 @@ func (w *recorder) Header() http.Header { return w.header }
 func (w *recorder) WriteHeader(status int) {
 	if status < 100 || status > 999 {
 		panic("invalid status " + strconv.Itoa(status))
-	}
-	if w.status != 0 && w.status < http.StatusBadRequest && status >= http.StatusInternalServerError {
-		w.failedLate = true
 	}
 	if w.status != 0 || status < http.StatusOK {
 		return

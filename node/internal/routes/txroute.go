@@ -48,11 +48,11 @@ type txRoute struct {
 // request's path values.
 func (*txRoute) ServeHTTP(http.ResponseWriter, *http.Request) {}
 
-// A serverError is an encoded response with a status of 500 or above. Such responses are not stored
-// in the cluster, so that a retry has a chance to succeed.
-type serverError string
+// A transientFailure is an encoded response with a status of 408, or of 500 or above. Such responses
+// are not stored in the cluster, so that a retry has a chance to succeed.
+type transientFailure string
 
-func (serverError) Error() string { return "the handler failed" }
+func (transientFailure) Error() string { return "the handler failed" }
 
 var errHandlerTimeout = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
 	"the handler did not return within "+txTimeout.String()+", so nothing was written")
@@ -193,14 +193,15 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 			return err
 		}
 
+		record := tx.Finish()
 		switch status := httpapi.StoredResponse(encoded[:3]).Status(); {
-		case status >= http.StatusInternalServerError:
-			return serverError(encoded)
+		case status >= http.StatusInternalServerError, status == http.StatusRequestTimeout:
+			return transientFailure(encoded)
 		case status >= http.StatusBadRequest:
-			tx.Discard()
+			record.DiscardWrites()
 		}
 		tx.Response = encoded
-		onCommit = tx.CommitHooks()
+		onCommit = record.CommitHooks
 		return nil
 	})
 
@@ -209,7 +210,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 	if timedOut { // err may be just a generic context error
 		return c.api.Reject(errHandlerTimeout)
 	}
-	if failure, ok := errors.AsType[serverError](err); ok {
+	if failure, ok := errors.AsType[transientFailure](err); ok {
 		return httpapi.StoredResponse(failure).Response(c.app.node.AppliedIndex())
 	}
 
@@ -261,32 +262,35 @@ func copyRequest(ctx context.Context, req *http.Request, body []byte) *http.Requ
 }
 
 // runHandler runs the handler once and returns its encoded response, which is capped at limit
-// bytes. If it returns an error, the handler may still be using tx.
+// bytes.
 func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, error) {
+	handler := func(w http.ResponseWriter, r *http.Request) {
+		c.route.handler(tx, w, r)
+		tx.Finish() // a timeout middleware may have left the real handler running
+	}
+
 	c.runs++
 	start := time.Now()
-	w := newRecorder(req, limit)
-	err := c.run(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.route.handler(tx, w, r) }), w, req)
+	w := &txWriter{response: newRecorder(req, limit), commits: !c.isRead}
+	err := c.run(http.HandlerFunc(handler), w, req)
 	c.handlerTime += time.Since(start)
 	if err != nil {
 		return nil, err
 	}
 
-	// This is how a router's recovery middleware reports a panic. net/http would ignore the second
-	// status, but we must not commit the writes of a handler that failed halfway.
-	if w.failedLate {
-		return nil, errFailedLate
+	response, err := w.finish()
+	if err != nil {
+		return nil, err
 	}
-
 	if c.route.middleware != nil {
-		w.noSniff = true // the middleware may set the Content-Type itself
+		response.noSniff = true // the middleware may set the Content-Type itself
 	}
-	return w.encodeChecked()
+	return response.encodeChecked()
 }
 
 // run calls h, which is the handler or middleware, in a new goroutine. If the request's context is
 // done first, the goroutine is abandoned and may still be using w.
-func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
+func (c *call) run(h http.Handler, w http.ResponseWriter, req *http.Request) error {
 	if c.route.stuck.Load() >= maxStuck {
 		return errStuck
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -22,27 +23,41 @@ var ErrReadOnly = errors.New("cannot write in a View, a Watch or a GET handler")
 
 // A Tx represents a single run of a transaction's function. It reads from a fixed state, recording
 // the ranges it reads and buffering its writes. See package node for full documentation of the
-// methods. A Tx is not safe for concurrent use.
+// methods.
+//
+// The function may leave behind a goroutine that still uses the Tx. That goroutine can carry on
+// safely, but nothing that it does after Finish is committed.
 type Tx struct {
 	// Response is stored under the Update's deduplication ID.
 	Response []byte
 
-	state   kv.Items
-	cluster string // cluster ID
-
-	reads    []kv.Range
-	readKeys map[string]bool // the individual keys in reads, to avoid duplicates
-
-	changes  []kv.Change
-	draft    *kv.Draft // state plus buffered changes; created by the first read after a write
-	draftLen int       // number of changes applied to draft so far
-
-	onCommit []func()
-
+	state    kv.Items
+	cluster  string // cluster ID
 	readOnly bool
-	behind   bool
+
+	mu       sync.Mutex // guards the fields below
+	live     Record
+	final    *Record         // copy of live, made by Finish
+	readKeys map[string]bool // the individual keys in live.reads, to avoid duplicates
+	draft    *kv.Draft       // state plus buffered changes; created by the first read after a write
+	draftLen int             // number of changes applied to draft so far
 	size     sizeLimiter
-	err      error // from the first invalid call; prevents the commit
+}
+
+// A Record describes what a transaction's function did.
+type Record struct {
+	Changes     []kv.Change
+	CommitHooks []func() // registered with OnCommit, in order
+	Err         error    // from the first invalid call; prevents the commit
+	WasBehind   bool     // ChangesSince failed because its position was newer than the state
+
+	reads []kv.Range
+}
+
+// DiscardWrites drops the changes and commit hooks, but keeps the record of what was read.
+func (r *Record) DiscardWrites() {
+	r.Changes = nil
+	r.CommitHooks = nil
 }
 
 // New returns a Tx that can write up to maxValueBytes of values in total.
@@ -55,23 +70,30 @@ func NewReadOnly(state kv.Items, cluster string) *Tx {
 	return &Tx{state: state, cluster: cluster, readOnly: true}
 }
 
-// Err returns the error from the first invalid write, if any.
-func (tx *Tx) Err() error { return tx.err }
-
-// Changes returns the buffered writes.
-func (tx *Tx) Changes() []kv.Change { return tx.changes }
+// Finish ends the run and returns its record. Every call returns the same one.
+func (tx *Tx) Finish() *Record {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.final == nil {
+		tx.final = new(tx.live) // the slices can be shared, since tx only appends to them from now on
+	}
+	return tx.final
+}
 
 // Index returns the log index of the state that tx reads from.
 func (tx *Tx) Index() uint64 { return tx.state.Index() }
 
 // Get returns the value of key and whether it exists.
 func (tx *Tx) Get(key string) (string, bool) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+
 	if !tx.readKeys[key] {
 		if tx.readKeys == nil {
 			tx.readKeys = make(map[string]bool)
 		}
 		tx.readKeys[key] = true
-		tx.reads = append(tx.reads, kv.Range{Key: key})
+		tx.live.reads = append(tx.live.reads, kv.Range{Key: key})
 	}
 
 	it, found := tx.current().Get([]byte(key))
@@ -86,11 +108,12 @@ func valueString(it kv.Item) string { return unsafe.String(unsafe.SliceData(it.V
 // the iteration.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
-		i := len(tx.reads)
-		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Start: start})
-		for key, it := range tx.current().All(prefix, start) {
+		read := kv.Range{Key: prefix, IsPrefix: true, Start: start}
+		items, i := tx.startScan(read)
+		for key, it := range items.All(prefix, start) {
 			if !yield(key, valueString(it)) {
-				tx.reads[i].Last = key // later keys were not read, so changes to them are not conflicts
+				read.Last = key // later keys were not read, so changes to them are not conflicts
+				tx.narrowRead(i, read)
 				return
 			}
 		}
@@ -101,21 +124,44 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 // upper bound. The bound itself still counts as read, because a kv.Range is inclusive.
 func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
-		i := len(tx.reads)
-		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Last: before})
-		for key, it := range tx.current().Backward(prefix, before) {
+		read := kv.Range{Key: prefix, IsPrefix: true, Last: before}
+		items, i := tx.startScan(read)
+		for key, it := range items.Backward(prefix, before) {
 			if !yield(key, valueString(it)) {
-				tx.reads[i].Start = key // smaller keys were not read
+				read.Start = key // smaller keys were not read
+				tx.narrowRead(i, read)
 				return
 			}
 		}
 	}
 }
 
+// startScan records that r is being read. It returns the items to scan and the index to pass to
+// narrowRead.
+func (tx *Tx) startScan(r kv.Range) (kv.Items, int) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.live.reads = append(tx.live.reads, r)
+	return tx.current(), len(tx.live.reads) - 1
+}
+
+// narrowRead replaces the range of a scan that ended early.
+func (tx *Tx) narrowRead(i int, r kv.Range) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.final == nil {
+		tx.live.reads[i] = r
+	}
+}
+
 // ChangesSince calls visit for each key under prefix that has been written or removed since the
 // given position, and returns the new position. It does not see the transaction's own writes.
+// visit must not use tx.
 func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, deleted bool)) (string, error) {
-	tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true})
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+
+	tx.live.reads = append(tx.live.reads, kv.Range{Key: prefix, IsPrefix: true})
 	position, err := kv.ParsePosition(since, tx.cluster, prefix)
 	if err != nil {
 		return "", err
@@ -125,50 +171,52 @@ func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, d
 		visit(key, valueString(it), it.Rev == 0)
 	})
 	if err != nil {
-		tx.behind = tx.behind || errors.Is(err, kv.ErrAhead)
+		tx.live.WasBehind = tx.live.WasBehind || errors.Is(err, kv.ErrAhead)
 		return "", err
 	}
 	return next.Text(tx.cluster, prefix), nil
 }
 
-// WasBehind reports whether a call to ChangesSince failed because its position was newer than the
-// state.
-func (tx *Tx) WasBehind() bool { return tx.behind }
-
-// current returns the state with the transaction's writes applied.
+// current returns the state with the transaction's writes applied. The caller must hold tx.mu.
 func (tx *Tx) current() kv.Items {
-	if len(tx.changes) == 0 {
+	if len(tx.live.Changes) == 0 {
 		return tx.state
 	}
 
 	if tx.draft == nil {
 		tx.draft = tx.state.Draft()
 	}
-	for ; tx.draftLen < len(tx.changes); tx.draftLen++ {
-		tx.draft.Change(&tx.changes[tx.draftLen])
+	for ; tx.draftLen < len(tx.live.Changes); tx.draftLen++ {
+		tx.draft.Change(&tx.live.Changes[tx.draftLen])
 	}
 	return tx.draft.Items()
 }
 
-// Change buffers a write. If the write is invalid, the error is reported by Err.
+// Change buffers a write. If the write is invalid, the error is reported in Record.Err.
 func (tx *Tx) Change(c kv.Change) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+
 	if tx.readOnly {
-		tx.err = ErrReadOnly
+		tx.live.Err = ErrReadOnly
 	}
-	if tx.err != nil {
+	if tx.live.Err != nil {
 		return
 	}
 
 	if err := tx.size.addChange(&c); err != nil {
-		tx.err = err
+		tx.live.Err = err
 		return
 	}
-	tx.changes = append(tx.changes, c)
+	tx.live.Changes = append(tx.live.Changes, c)
 }
 
 // ChangeWithTTL is like Change but also sets the key's TTL.
 func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
-	tx.err = cmp.Or(tx.err, CheckTTL(ttl))
+	tx.mu.Lock()
+	tx.live.Err = cmp.Or(tx.live.Err, CheckTTL(ttl))
+	tx.mu.Unlock()
+
 	c.TTL = uint64(ttl)
 	tx.Change(c)
 }
@@ -176,14 +224,14 @@ func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
 // OnCommit registers a function for Update's caller to run after the commit. Like a write, it is an
 // error in a read-only Tx.
 func (tx *Tx) OnCommit(f func()) {
-	if tx.readOnly {
-		tx.err = ErrReadOnly
-	}
-	tx.onCommit = append(tx.onCommit, f)
-}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
 
-// CommitHooks returns the functions registered with OnCommit, in order.
-func (tx *Tx) CommitHooks() []func() { return tx.onCommit }
+	if tx.readOnly {
+		tx.live.Err = ErrReadOnly
+	}
+	tx.live.CommitHooks = append(tx.live.CommitHooks, f)
+}
 
 // CheckTTL returns an error if ttl is out of range.
 func CheckTTL(ttl time.Duration) error {
@@ -193,18 +241,11 @@ func CheckTTL(ttl time.Duration) error {
 	return nil
 }
 
-// Discard drops the buffered writes and commit hooks, but keeps the record of what was read.
-func (tx *Tx) Discard() {
-	tx.onCommit = nil
-	tx.changes = nil
-	tx.draft = nil
-	tx.draftLen = 0
-}
-
-// Checks returns a check for each range that was read.
+// Checks calls Finish and returns a check for each range that was read.
 func (tx *Tx) Checks() []kv.Check {
-	checks := make([]kv.Check, len(tx.reads))
-	for i, r := range tx.reads {
+	reads := tx.Finish().reads
+	checks := make([]kv.Check, len(reads))
+	for i, r := range reads {
 		checks[i] = kv.Check{Range: r, Summary: tx.state.Summarize(r)}
 	}
 	return checks
