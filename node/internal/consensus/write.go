@@ -58,7 +58,7 @@ const maxWriteExtension = 18 * time.Second
 func (g *Group) withWriteTimeout(parent context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
 	limit := clock.Now().Add(g.cfg.WriteTimeout + maxWriteExtension)
-	timeout := g.cfg.WriteTimeout + 2*g.running.Load().store.Disk.Slowness()
+	timeout := g.cfg.WriteTimeout + min(2*g.running.Load().store.Disk.Slowness(), maxWriteExtension)
 
 	timer := time.AfterFunc(timeout, func() {
 		for {
