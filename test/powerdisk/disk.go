@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,10 +27,14 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
+// Size is the capacity that a Disk reports, in bytes.
+const Size = 4 << 30
+
 // A Disk is a mounted file system. Its methods are safe for concurrent use.
 type Disk struct {
 	path string
 	root *node
+	free atomic.Uint64 // see SetFree
 
 	mu            sync.Mutex // guards the fields below and every file
 	tree          tree
@@ -67,6 +72,7 @@ func SkipWithoutFUSE(t harness.Skipper) {
 func mount(t harness.T) (*Disk, error) {
 	d := &Disk{path: t.TempDir()}
 	d.root = &node{disk: d, file: d.tree.newFile(syscall.S_IFDIR | 0o755)}
+	d.SetFree(Size)
 
 	cacheTimeout := time.Hour // safe because only Cut modifies files behind the kernel's back
 	server, err := fs.Mount(d.path, d.root, &fs.Options{
@@ -103,6 +109,9 @@ func mount(t harness.T) (*Disk, error) {
 // Path returns the mount point.
 func (d *Disk) Path() string { return d.path }
 
+// SetFree sets the number of bytes that the disk reports as free. Writes succeed regardless.
+func (d *Disk) SetFree(bytes uint64) { d.free.Store(bytes) }
+
 // Contents returns a copy of the file at the given path under the mount point, or nil if there is no
 // such file. Unlike os.ReadFile, it is safe to call while the disk is frozen. A read through the kernel
 // can wait forever for a page that is locked by a frozen write, or by memory compaction behind one.
@@ -136,7 +145,7 @@ func (d *Disk) freeze() {
 // FreezeAt arranges for the disk to freeze just before the first operation that matches the regular
 // expression pattern, or skip operations after that. Operations are matched as a verb followed by a
 // relative path, such as "fsync data/votes". The verbs are create, write, truncate, allocate,
-// fsync, rename and remove.
+// punch, fsync, rename and remove.
 func (d *Disk) FreezeAt(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

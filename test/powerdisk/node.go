@@ -187,8 +187,15 @@ func (n *node) write(ctx context.Context, verb string, w write) syscall.Errno {
 	})
 }
 
-// Allocate extends a file. Hole punching is not supported.
+// punchHole is FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE; see fallocate(2).
+const punchHole = 0x03
+
+// Allocate extends a file or punches a hole in it. A hole is treated as a write of zeros, so any part
+// of it can survive a cut.
 func (n *node) Allocate(ctx context.Context, _ fs.FileHandle, offset, length uint64, mode uint32) syscall.Errno {
+	if mode == punchHole {
+		return n.write(ctx, "punch", write{int(offset), make([]byte, length)})
+	}
 	if mode != 0 {
 		return syscall.EOPNOTSUPP
 	}
@@ -236,8 +243,10 @@ func callerKilled(ctx context.Context) bool {
 	return pending&(1<<(syscall.SIGKILL-1)) != 0
 }
 
-// Statfs reports an empty 4 GiB disk.
+// Statfs reports the free space that was set with SetFree, whatever the disk contains.
 func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
-	*out = fuse.StatfsOut{Bsize: 4096, Frsize: 4096, Blocks: 1 << 20, Bfree: 1 << 20, Bavail: 1 << 20, NameLen: 255}
+	const block = 4096
+	free := n.disk.free.Load() / block
+	*out = fuse.StatfsOut{Bsize: block, Frsize: block, Blocks: Size / block, Bfree: free, Bavail: free, NameLen: 255}
 	return 0
 }

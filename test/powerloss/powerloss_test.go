@@ -62,6 +62,7 @@ var defaultPlans = []testPlan{
 	{false, []string{"large append", "file growth", "install snapshot", "recover"}},
 	{true, []string{"compaction", "failed fsync", "kill", "restore"}},
 	{false, []string{"snapshot", "start", "new member", "online restore"}},
+	{false, []string{"space release", "space reuse"}},
 }
 
 func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {

@@ -2,11 +2,13 @@ package powerloss
 
 import (
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/powerdisk"
 )
 
 // Each scenario starts with a healthy cluster, cuts the power and leaves the cluster healthy again.
@@ -16,6 +18,8 @@ var scenarios = map[string]func(*cluster){
 	"file growth":      underLoad(true, logGrowth, 10),
 	"snapshot":         underLoad(true, snapshotSync, 16),
 	"compaction":       underLoad(true, `^fsync .*snapshots$`, 20),
+	"space release":    releaseSpace(3),
+	"space reuse":      releaseSpace(40),
 	"slow leader":      slowLeader,
 	"election":         election,
 	"kill":             killThenCut,
@@ -34,6 +38,7 @@ const (
 	logFile      = `raft\.db$`
 	logSync      = `^fsync .*` + logFile
 	logGrowth    = `^truncate .*` + logFile
+	logPunch     = `^punch .*` + logFile
 	snapshotSync = `^fsync .*state\.bin`
 )
 
@@ -64,6 +69,29 @@ func underLoad(largeValues bool, pattern string, span int) func(*cluster) {
 
 		nodes := c.victims()
 		c.freezeAt(pattern, span, nodes, func() {})
+		c.cutAndCheck(nodes...)
+	}
+}
+
+// releaseSpace returns a scenario that cuts the power within span operations after a node that is low
+// on space starts to punch holes in its log.
+func releaseSpace(span int) func(*cluster) {
+	return func(c *cluster) {
+		c.startLargeWrites()
+		nodes := c.victims()
+		for _, p := range nodes {
+			nodeDisk(p).FreezeAt(logPunch, c.rng.IntN(span))
+			nodeDisk(p).SetFree(24 << 20) // just enough to keep accepting writes
+		}
+
+		frozen := func(p node) bool { return nodeDisk(p).Frozen() }
+		if !harness.Within(harness.WaitTimeout, func() bool { return slices.ContainsFunc(nodes, frozen) }) {
+			c.t.Fatal("no node released any log space")
+		}
+
+		for _, p := range nodes {
+			nodeDisk(p).SetFree(powerdisk.Size)
+		}
 		c.cutAndCheck(nodes...)
 	}
 }

@@ -76,7 +76,7 @@ func (g *Group) createComponents(c *components) {
 
 	// Writes reach the leader through the forwarder and enter its log through the proposer.
 	c.proposer = batch.New(c.raft, batch.Config{
-		MustHoldWrites: c.store.MustHoldWrites,
+		MustHoldWrites: c.mustHoldWrites,
 		AwaitWrites:    c.store.AwaitWrites,
 		CheckFormat: func(format uint64) error {
 			// We can't use a method value here because c.reconfigurer is still nil.
@@ -121,6 +121,7 @@ func (g *Group) createComponents(c *components) {
 		PeerProgress: g.peerProgress,
 		CheckFitness: raftGate{g, c}.Check,
 		IsWriting:    c.store.Disk.IsWriting,
+		LowOnSpace:   c.store.LowOnSpace,
 		DiskStall:    c.store.Disk.LongestStall,
 		HasCaughtUp:  c.reads.Freshness.HasCaughtUp,
 	})

@@ -52,8 +52,7 @@ var (
 	// ErrDiskStalled means that a log write has been in flight for longer than Config.DiskTimeout,
 	// or that the leader is stepping aside because of such writes.
 	ErrDiskStalled = storage.ErrDiskStalled
-	// ErrNoSpace means that the log cannot grow until a snapshot or compaction frees up disk space.
-	// If the disk fills up while neither is running, the append fails and the node stops.
+	// ErrNoSpace means that the log cannot grow until a snapshot or the operator frees up disk space.
 	ErrNoSpace = storage.ErrNoSpace
 )
 

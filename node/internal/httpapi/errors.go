@@ -77,7 +77,7 @@ var errorMappings = []errorMapping{
 	{consensus.ErrNoLeader, unavailable, protocol.CodeNoLeader,
 		"no leader is known at the moment; try again shortly"},
 	{consensus.ErrNoSpace, unavailable, "disk_nearly_full",
-		"the leader's disk is nearly full; try again shortly, once a snapshot has freed some space"},
+		"the leader's disk is nearly full; try again shortly, and free up space if this persists"},
 	{consensus.ErrOverloaded, unavailable, protocol.CodeOverloaded,
 		"too many writes are waiting; slow down and try again"},
 	{errNoMemory, unavailable, protocol.CodeOverloaded,

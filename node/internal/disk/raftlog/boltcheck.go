@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -28,6 +29,7 @@ const (
 	boltFreelist           = 0x10
 	boltBucket             = 0x01       // leaf element flag: the value is a bucket
 	boltNoFreelist         = ^uint64(0) // freelist page ID in a file without a freelist
+	boltLongFreelist       = 0xFFFF     // element count of a freelist that starts with its real count
 )
 
 // boltMeta is a decoded meta page. Root and Freelist are page IDs.
@@ -46,7 +48,8 @@ type boltPages struct {
 
 // checkBolt verifies a file before it is handed to bbolt. Every page in use must be well formed and
 // referenced exactly once, and the file must contain the given buckets. If isNew is set, the file
-// may also be empty or have no buckets, since the node could have been killed while creating it.
+// may also be empty or have no buckets, since the node could have been killed while creating it. If
+// the file fails these checks, the error wraps datadir.ErrDamaged.
 //
 // bbolt does not validate its pages, so a damaged page can hide entries or crash the process with a
 // fault on one of bbolt's goroutines. If a meta page is damaged, bbolt silently falls back to the
@@ -68,12 +71,12 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		if isNew {
 			return p, nil
 		}
-		return nil, errors.New("the file is empty")
+		return nil, datadir.Damaged(filepath.Dir(path), path, errors.New("the file is empty"))
 	}
 
 	p.file, err = unix.Mmap(int(f.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
-		return nil, err
+		return nil, os.NewSyscallError("mmap", err)
 	}
 
 	// Out-of-range lengths and offsets show up as panics.
@@ -88,6 +91,9 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		}
 		return nil
 	})
+	if err != nil {
+		err = datadir.Damaged(filepath.Dir(path), path, err)
+	}
 
 	err = errors.Join(err, unix.Munmap(p.file))
 	p.file = nil
@@ -114,15 +120,6 @@ func (p *boltPages) check() (buckets []string, err error) {
 	}
 	p.used = make([]bool, meta.Pages)
 
-	// openBolt disables freelist syncing, so the only valid freelist is the empty one written when
-	// the file was created.
-	if meta.Freelist != boltNoFreelist {
-		list, err := p.readPage(meta.Freelist)
-		if err != nil || list.flags != boltFreelist || list.count != 0 {
-			return nil, errors.Join(errors.New("unexpected freelist"), err)
-		}
-	}
-
 	root, err := p.readPage(meta.Root)
 	if err != nil {
 		return nil, err
@@ -137,7 +134,39 @@ func (p *boltPages) check() (buckets []string, err error) {
 		}
 		buckets = append(buckets, string(e.key))
 	}
-	return buckets, nil
+	return buckets, p.checkFreelist(meta.Freelist)
+}
+
+// checkFreelist verifies that the stored freelist, if any, only lists unused pages. We never store
+// one, but a new file has one, and so does a file that was last written by the bbolt command.
+func (p *boltPages) checkFreelist(id uint64) error {
+	if id == boltNoFreelist {
+		return nil
+	}
+	list, err := p.readPage(id)
+	if err != nil {
+		return err
+	}
+	if list.flags != boltFreelist {
+		return fmt.Errorf("page %d is not a freelist", id)
+	}
+
+	ids := list.b[boltHeaderBytes:]
+	count := uint64(list.count)
+	if count == boltLongFreelist {
+		count = binary.LittleEndian.Uint64(ids)
+		ids = ids[8:]
+	}
+
+	previous := uint64(1) // the list is sorted, and excludes the meta pages
+	for i := range count {
+		free := binary.LittleEndian.Uint64(ids[8*i:])
+		if free <= previous || p.used[free] {
+			return fmt.Errorf("the freelist wrongly includes page %d", free)
+		}
+		previous = free
+	}
+	return nil
 }
 
 // checkBucket verifies an element of the root page, which must be a bucket.

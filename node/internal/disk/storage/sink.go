@@ -132,11 +132,21 @@ func (s *Snapshots) checkSpace(state io.WriterTo) error {
 	}
 
 	size, err := state.WriteTo(io.Discard) // dry run to measure the size
+	if err != nil {
+		return err
+	}
 	s.unwritten.Store(size)
+	return s.requireSpace(size)
+}
+
+// requireSpace returns an error if a snapshot of the given size would not fit, and records the result
+// for outOfSpace.
+func (s *Snapshots) requireSpace(size int64) error {
 	free := disk.Free(s.path)
 	need := uint64(size) + disk.MinFreeBytes
-	if err != nil || need <= free {
-		return err
+	if need <= free {
+		s.neededBytes.Store(0)
+		return nil
 	}
 
 	s.neededBytes.Store(need)

@@ -96,7 +96,7 @@ type Proposer struct {
 
 // Config holds a Proposer's settings and dependencies.
 type Config struct {
-	// MustHoldWrites reports whether appends must be paused for now. It is supplied by the store.
+	// MustHoldWrites reports whether appends must be paused for lack of disk space.
 	MustHoldWrites func() bool
 	// AwaitWrites blocks until earlier entries are on this node's disk, or for at most the given time.
 	// It is supplied by the store.

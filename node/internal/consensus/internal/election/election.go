@@ -128,6 +128,9 @@ type Config struct {
 	// DiskStall returns the duration of the slowest recent write that exceeded the disk timeout, or
 	// zero if there was none. It is provided by storage.DiskWatch.
 	DiskStall func() time.Duration
+	// LowOnSpace reports whether this node would have to reject writes as the leader. It is provided
+	// by storage.Store.
+	LowOnSpace func() bool
 }
 
 // Elections replaces leaders that crash, hang or shut down. The watchLeader and watchSilence

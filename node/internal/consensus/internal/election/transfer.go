@@ -290,7 +290,7 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 }
 
 // ConnectedRPC checks that a voter can connect to a majority, as it must to win an election. It
-// fails if the voter can't, or is still catching up.
+// fails if the voter can't, is still catching up or has no disk space for writes.
 var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
 // HandleConnected responds to ConnectedRPC. It dials new connections rather than relying on pooled
@@ -298,6 +298,9 @@ var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
 	if err := e.checkCaughtUp(); err != nil {
 		return none, err
+	}
+	if e.cfg.LowOnSpace() {
+		return none, errors.New("its disk is nearly full")
 	}
 
 	others, needed := e.replica.OtherVoters()

@@ -18,7 +18,8 @@ type slowLog struct{ written chan struct{} }
 
 func (slowLog) SnapshotEnd() (index, term uint64) { return 0, 0 }
 func (slowLog) DuringTerm(uint64, func()) bool    { return false }
-func (slowLog) LowOnSpace() bool                  { return false }
+func (slowLog) HasSpaceFor([]*raft.Log) bool      { return true }
+func (slowLog) CheckSnapshotSpace(int64) error    { return nil }
 func (slowLog) GetLog(uint64, *raft.Log) error    { return raft.ErrLogNotFound }
 
 func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse, <-chan struct{}) error {

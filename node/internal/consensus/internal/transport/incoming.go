@@ -47,8 +47,8 @@ func (t *Transport) handle(rpc raft.RPC) {
 // handleAppend passes an append to raft. The append is not recorded as received until raft accepts
 // it, which won't happen while raft is blocked on the disk.
 func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
-	if len(req.Entries) > 0 && t.cfg.RaftLog.LowOnSpace() { // the leader will resend the entries
-		reject(rpc, storage.ErrNoSpace)
+	if !t.cfg.RaftLog.HasSpaceFor(req.Entries) {
+		t.rejectEntries(rpc, req)
 		return
 	}
 
@@ -71,6 +71,32 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 		}
 		t.ReceivedIndex <- t.lastAppended.index // can't block, since we are the only sender
 	}
+}
+
+// rejectEntries responds to an append that does not fit on the disk. The leader will resend it.
+//
+// raft still gets the append, without its entries, so that it can find where the two logs match and
+// learn the commit index. A restarted node needs that to take the snapshot that would free its log.
+func (t *Transport) rejectEntries(rpc raft.RPC, req *raft.AppendEntriesRequest) {
+	req.Entries = nil
+	clampCommit(req)
+	t.stripAppliedEntries(req)
+
+	result := make(chan raft.RPCResponse, 1)
+	if err := t.send(raft.RPC{Command: req, RespChan: result}); err != nil {
+		reject(rpc, err)
+		return
+	}
+
+	select {
+	case r := <-result:
+		if resp, ok := r.Response.(*raft.AppendEntriesResponse); ok && !resp.Success {
+			rpc.Respond(resp, r.Error)
+			return
+		}
+	case <-t.ctx.Done():
+	}
+	reject(rpc, storage.ErrNoSpace)
 }
 
 // clampCommit caps req's commit index at the last entry that req verifies, and returns the original

@@ -28,6 +28,10 @@ func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotReques
 	last := entryID{req.LastLogIndex, req.LastLogTerm}
 	redundant := last.index <= r.AppliedIndex() || findEntry(t.cfg.RaftLog, last) != nil
 	if !redundant {
+		if err := t.cfg.RaftLog.CheckSnapshotSpace(req.Size); err != nil {
+			reject(rpc, err)
+			return
+		}
 		t.install(rpc, req)
 		return
 	}

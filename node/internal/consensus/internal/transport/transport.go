@@ -127,7 +127,8 @@ type RaftLog interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error
 	DuringTerm(term uint64, f func()) bool
-	LowOnSpace() bool
+	HasSpaceFor(entries []*raft.Log) bool
+	CheckSnapshotSpace(size int64) error
 	SnapshotEnd() (index, term uint64)
 }
 

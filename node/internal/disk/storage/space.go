@@ -1,0 +1,89 @@
+package storage
+
+import (
+	"context"
+	"errors"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/hashicorp/raft"
+)
+
+// A failed write stops the node, so the log must never fill the disk. When space runs low, the Store
+// gives back the space of deleted entries. If that is not enough, the log stops growing: the leader
+// holds writes, and followers reject entries.
+
+// ErrNoSpace is returned when the log cannot accept more entries until disk space is freed.
+var ErrNoSpace = errors.New("the disk is nearly full: the log cannot grow until space is freed")
+
+// LowOnSpace reports whether there is too little free space for the largest append plus the
+// remainder of any snapshot being written. A leader must then hold writes.
+func (s *Store) LowOnSpace() bool {
+	unwritten := uint64(max(0, s.Snapshots.unwritten.Load()))
+	return disk.Free(s.cfg.Dir.Path) < s.reserve+unwritten
+}
+
+// IsFull reports whether the Store is low on space, with no snapshot under way that could free some.
+func (s *Store) IsFull() bool { return s.snapshotting.Load() == 0 && s.LowOnSpace() }
+
+// HasSpaceFor reports whether a follower can accept entries. Unless a snapshot needs the space, it
+// may use part of the reserve. When all disks fill up together, the leader's last writes can thus
+// still commit, as can the entries that a new leader needs before it serves reads.
+func (s *Store) HasSpaceFor(entries []*raft.Log) bool {
+	if len(entries) == 0 || !s.LowOnSpace() {
+		return true
+	}
+	if s.snapshotting.Load() > 0 {
+		return false
+	}
+
+	var total, largest uint64
+	for _, entry := range entries {
+		total += uint64(entryBytes(entry))
+		largest = max(largest, uint64(entryBytes(entry)))
+	}
+	spare := 2 * s.cfg.MaxEntryBytes // enough to restart
+	return disk.Free(s.cfg.Dir.Path) >= total+raftlog.ReserveBytes(largest)+spare
+}
+
+// CheckSnapshotSpace returns an error if a snapshot of the given size in bytes would not fit. The
+// Store then frees what it can for the next attempt.
+func (s *Store) CheckSnapshotSpace(size int64) error {
+	err := s.Snapshots.requireSpace(size)
+	if err != nil {
+		s.checkForSnapshot()
+	}
+	return err
+}
+
+// releaseSpace returns the space of deleted entries to the file system if the next snapshot may need
+// it. Otherwise the log keeps that space, because appends are faster if they can reuse it.
+func (s *Store) releaseSpace(ctx context.Context) {
+	since, _ := s.sinceSnapshot()
+	needed := s.snapshotMayNotFit(since) || s.Snapshots.outOfSpace()
+	if !needed || s.spaceReleased.Swap(true) {
+		return
+	}
+
+	runOrAbandon(ctx, func() error {
+		return s.Disk.Do("release log space", func() error {
+			// Unless the scan finds damage, the log is still usable after a failure.
+			err := s.files.ReleaseSpace()
+			if err != nil && !s.stopIfDamaged(err) {
+				s.spaceReleased.Store(false)
+				s.cfg.Logger.Warn("failed to release unused log space", "log-path", s.files.Path, "error", err)
+			}
+			return nil
+		})
+	})
+}
+
+// Reclaim frees what it can in a member's directory on a disk that is too full to call Open.
+func Reclaim(dir *datadir.Dir) error {
+	snapshots := &Snapshots{path: dir.File(snapshotsDir)}
+	if err := snapshots.removePartial("*"); err != nil {
+		return err
+	}
+	return raftlog.Shrink(dir)
+}
