@@ -19,7 +19,7 @@ func (be *Backend) updateClaim(o healthcheck.Observation) {
 	}
 
 	last := be.observation
-	wentDown := last.Up && !o.Up
+	wentDown := last.Up && !reportsRole(o) // a replica fails its check when it loses its primary
 	appearedAsPrimary := o.Report.Primary && !reportsRole(last)
 	switch {
 	case o.Report.Following:
