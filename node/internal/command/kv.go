@@ -43,6 +43,22 @@ var kvVerbs = map[string]kvVerb{
 var errKVUsage = errors.New("usage: dengine-node kv get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | " +
 	"delete --prefix PREFIX | list [PREFIX] | watch KEY | watch --prefix PREFIX | txn | import [FILE]")
 
+// singleValue is a string flag that cannot be repeated. Package cli would silently use the last value.
+type singleValue struct {
+	value string
+	set   bool
+}
+
+func (v *singleValue) String() string { return v.value }
+
+func (v *singleValue) Set(value string) error {
+	if v.set {
+		return errors.New("it can only be specified once")
+	}
+	*v = singleValue{value: value, set: true}
+	return nil
+}
+
 // kvCommand returns the command that reads and writes keys.
 func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
@@ -81,7 +97,7 @@ a write is unknown.
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
 			&cli.StringFlag{Name: "consistency", Usage: "get, list: `LEVEL`, linearizable or eventual\n" +
 				"Eventual reads are cheaper but may miss recent writes.", Value: string(client.Linearizable)},
-			&cli.StringFlag{Name: "prefix", Usage: "delete, list, watch, import: the keys that start with `PREFIX`\n" +
+			&cli.GenericFlag{Name: "prefix", Value: new(singleValue), Usage: "delete, list, watch, import: the keys that start with `PREFIX`\n" +
 				"The watch command lists them after every change, followed by an empty line. " +
 				"Deleting up to 10,000 keys is atomic; deleting more also requires read permission."},
 			&cli.BoolFlag{Name: "all", Usage: "delete: allow an empty --prefix, which deletes every key"},

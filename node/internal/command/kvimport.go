@@ -17,6 +17,10 @@ import (
 
 // importKeys loads the keys from the backup at path into the cluster.
 func importKeys(c *cli.Context, db *client.Client, out io.Writer, path string) error {
+	if c.IsSet("prefix") && c.String("prefix") == "" { // probably an unset shell variable
+		return errors.New("the prefix is empty, which matches every key; omit --prefix if you mean to import them all")
+	}
+
 	src, err := openBackup(path)
 	if err != nil {
 		return err
