@@ -39,8 +39,9 @@ type Lock struct {
 // must call [Lock.Release]. If the holder dies, the lock expires after ttl, which must be at least a
 // second; 10 s suits most uses. Lock requires read and write permission on the key.
 //
-// The lock is not reentrant, and also excludes other goroutines in the same process. Waiters acquire it
-// roughly in the order in which they arrived.
+// The lock is not reentrant, and also excludes other goroutines in the same process. Waiters take turns,
+// but not in order of arrival. Each one uses a connection, so if thousands of goroutines may wait for
+// the same lock, make them take a local lock first.
 //
 // Lock keeps retrying through outages. If ctx is done first, it returns the context's error together
 // with [ErrLockHeld] or [ErrUnavailable]. ctx applies only to this call and does not limit how long the

@@ -209,8 +209,8 @@ class Client:
                 db.txn([{"put": "report/last", "value": "today"}], lock.check)
 
         The lock is held as soon as this method returns, so call it each time you need the lock. The lock is
-        not reentrant, and also excludes other threads in the same process. Waiters acquire it roughly in
-        the order in which they arrived. If the holder dies, the lock expires after ttl.
+        not reentrant, and also excludes other threads in the same process. Waiters take turns, but not in
+        order of arrival. If the holder dies, the lock expires after ttl.
 
         wait is how long to wait for another holder or an outage before raising LockHeld or Unavailable.
         None waits forever, and 0 tries once. Even with a short wait, the first attempt can take as long as
