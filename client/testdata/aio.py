@@ -62,6 +62,12 @@ async def stay_in(context):
         await asyncio.Event().wait()
 
 
+async def retry_with_short_timeout(call):
+    while True:
+        with contextlib.suppress(asyncio.TimeoutError):
+            return await asyncio.wait_for(call(), 0.5)
+
+
 @contextlib.contextmanager
 def hung_server():
     with socket.create_server(("127.0.0.1", 0), backlog=256) as server:
@@ -71,8 +77,10 @@ def hung_server():
 class DelayingProxy:
     """Holds back the first request that contains a marker, and delivers it later even if its client has left."""
 
-    def __init__(self, marker):
+    def __init__(self, marker=None):
         self.marker = marker
+        self.hung = False  # drop all requests
+        self.requests = []
         self.holding = asyncio.Event()
         self.resume = asyncio.Event()
         self.answered = asyncio.Event()
@@ -92,7 +100,11 @@ class DelayingProxy:
         reader, writer = await asyncio.open_connection(urlsplit(URL).hostname, urlsplit(URL).port)
         with contextlib.closing(writer), contextlib.closing(client_writer):
             while request := await self.read_message(client_reader):
-                held = self.marker in request and not self.holding.is_set()
+                self.requests.append(request)
+                if self.hung:
+                    continue
+
+                held = self.marker and self.marker in request and not self.holding.is_set()
                 if held:
                     self.holding.set()
                     await self.resume.wait()
@@ -261,6 +273,25 @@ class ClientTest(unittest.TestCase):
 
         self.assertEqual([item async for item in self.db.list("locks/" + self.key)], [])
         self.assertEqual({item.text async for item in self.db.list(self.key)}, {"1"})
+
+    @async_test
+    async def test_wait_under_short_timeout_leaves_hung_server(self):
+        await self.db.put(self.key, "1")
+        with hung_server() as url:
+            db = dengine.aio.Client([url, URL])
+            item = await retry_with_short_timeout(lambda: db.wait(self.key))
+
+        self.assertEqual(item.text, "1")
+
+    @async_test
+    async def test_watch_under_short_timeout_leaves_hung_server(self):
+        async with DelayingProxy() as proxy:
+            watch = dengine.aio.Client([proxy.url, URL]).watch(self.key)
+            await watch.__anext__()
+            proxy.hung = True
+            await self.db.put(self.key, "1")
+
+            self.assertIn(self.key, await retry_with_short_timeout(watch.__anext__))
 
     def test_forked_process_does_not_rely_on_parents_threads(self):
         asyncio.run(self.db.get(self.key))  # leaves a thread idle

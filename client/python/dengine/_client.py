@@ -66,6 +66,7 @@ class Client:
         addresses = url.split(",") if isinstance(url, str) else url
         self._cluster = Cluster([Server(address, certs) for address in addresses], token, to_timeout(timeout))
         self._consistency = consistency
+        self._poll_unfinished = False  # a wait has started to poll, and none has seen a change since
 
     def get(self, key: Data) -> Item | None:
         """Returns the item for a key, or None if the key does not exist."""
@@ -167,14 +168,20 @@ class Client:
         limits = Limits(retry_forever=True, stop=Stop(time.monotonic() + seconds))
         etag = to_int(etag, "etag")
 
+        # When a poll is cut short, we can't tell a hung server from an unchanged key. Start with a plain read if
+        # the timeout is short, or if the caller's own timeout may have interrupted the last poll.
+        is_short = seconds < POLL_WAIT + 2 * BLOCKING_PROGRESS_LIMIT
         try:
-            # If the timeout is short, start with a plain read. When a poll is cut short, we can't tell a hung
-            # server from an unchanged key.
-            if seconds < POLL_WAIT + 2 * BLOCKING_PROGRESS_LIMIT:
-                item = self._cluster.read([name], Limits(deadline=limits.stop.deadline)).get(name)
+            if is_short or self._poll_unfinished:
+                read_limits = Limits(deadline=limits.stop.deadline) if is_short else limits
+                item = self._cluster.read([name], read_limits).get(name)
                 if (item.etag if item else 0) != etag:
                     return item
-            return self._cluster.wait_for_change(name, etag, limits)
+
+            self._poll_unfinished = True
+            item = self._cluster.wait_for_change(name, etag, limits)
+            self._poll_unfinished = False
+            return item
         except (Stopped, Unavailable):
             raise TimeoutError(f"no change to {name!r} was seen within {seconds} s") from None
 

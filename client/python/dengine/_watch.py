@@ -30,6 +30,7 @@ class Watch(Iterator[_T]):
         self._items: dict[str, Item] = {}
         self._since = ""  # position to resume from; if empty, all keys are read
         self._first = True
+        self._poll_unfinished = False  # a poll has started, and its result has not been applied
         self._stop = Stop()
 
     def close(self) -> None:
@@ -55,12 +56,16 @@ class Watch(Iterator[_T]):
     def _poll(self) -> tuple[dict[str, Item], str] | None:
         """Waits for updates and returns them with the new position, or None if the watch is closed.
 
-        It does not modify the watch, so its result can be discarded.
+        It does not advance the watch, so its result can be discarded.
         """
+        # An interrupted long poll can't tell a hung server from unchanged keys, so follow it with a plain read.
+        long_poll = not self._poll_unfinished
+        self._poll_unfinished = True
+
         since = self._since
         while not self._stop.is_set():
             try:
-                return self._fetch_updates(since)
+                return self._fetch_updates(since, long_poll)
             except Stopped:
                 break
             except Error as error:
@@ -74,17 +79,18 @@ class Watch(Iterator[_T]):
         """Applies the result of a poll. Returns the value to yield, or None if there is nothing new."""
         changed = self._apply(updates)
         self._since = since
+        self._poll_unfinished = False
         if not changed and not self._first:
             return None
 
         self._first = False
         return self._make_result(self._items, changed)
 
-    def _fetch_updates(self, since: str) -> tuple[dict[str, Item], str]:
+    def _fetch_updates(self, since: str, long_poll: bool) -> tuple[dict[str, Item], str]:
         """Reads pages until it reaches a consistent state. Returns the updates and the new position."""
         # When rereading all keys, assume that a key was deleted unless it appears in a page.
         updates = {} if since else {key: Item(key, b"", 0) for key in self._items}
-        wait = POLL_WAIT if since else 0
+        wait = POLL_WAIT if since and long_poll else 0
 
         while True:
             path = "/kv?consistency=linearizable&" + urlencode({"prefix": self._prefix, "since": since})
