@@ -14,6 +14,7 @@ import threading
 import time
 import unittest
 import warnings
+from unittest import mock
 from urllib.parse import urlsplit
 
 import dengine
@@ -72,6 +73,10 @@ async def retry_with_short_timeout(call):
 def hung_server():
     with socket.create_server(("127.0.0.1", 0), backlog=256) as server:
         yield f"127.0.0.1:{server.getsockname()[1]}"
+
+
+def no_new_threads():
+    return mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread"))
 
 
 class DelayingProxy:
@@ -292,6 +297,23 @@ class ClientTest(unittest.TestCase):
             await self.db.put(self.key, "1")
 
             self.assertIn(self.key, await retry_with_short_timeout(watch.__anext__))
+
+    @async_test
+    async def test_release_needs_no_new_thread(self):
+        with contextlib.ExitStack() as limits:
+            async with self.db.lock(self.key, ttl=HOUR), self.db.register(self.key, "", ttl=HOUR):
+                await until("only the renewal threads to remain", lambda: threading.active_count() == 3)
+                limits.enter_context(no_new_threads())
+
+        self.assertEqual(await self.db.get_many([self.key, "locks/" + self.key]), {})
+
+    def test_key_is_deleted_if_renewal_thread_cannot_start(self):
+        db = dengine.Client(URL, timeout=TIMEOUT)
+        with no_new_threads():
+            self.assertRaises(RuntimeError, db.lock, self.key, ttl=HOUR)
+            self.assertRaises(RuntimeError, db.register, self.key, "", ttl=HOUR)
+
+        self.assertEqual(db.get_many([self.key, "locks/" + self.key]), {})
 
     def test_forked_process_does_not_rely_on_parents_threads(self):
         asyncio.run(self.db.get(self.key))  # leaves a thread idle

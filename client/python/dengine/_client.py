@@ -253,4 +253,9 @@ class Client:
             lease.put(deadline)
         except Unavailable as error:
             log.warning("cannot register %r, retrying: %s", lease.key, error)
-        return Registration(lease)
+
+        try:
+            return Registration(lease)
+        except RuntimeError:  # the renewal thread could not start
+            lease.abandon(lease.cleanup_deadline())
+            raise

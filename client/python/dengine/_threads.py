@@ -114,7 +114,12 @@ async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
     if sys.is_finalizing():  # an abandoned task is being destroyed, and starting a thread would hang
         return
 
-    future = unlimited.submit(function).future
+    try:
+        future = unlimited.submit(function).future
+    except RuntimeError:  # out of threads; blocking the event loop is better than renewing a lock forever
+        function()
+        return
+
     _cleanups.add(future)
     future.add_done_callback(_cleanups.discard)
     if cancelled:
