@@ -14,6 +14,7 @@ import threading
 import time
 import unittest
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 from urllib.parse import urlsplit
 
@@ -185,12 +186,15 @@ class ClientTest(unittest.TestCase):
 
     @async_test
     async def test_watches_and_waits_do_not_starve_other_calls(self):
+        names = [f"{self.key}{i}" for i in range(70)]
+        await self.db.txn([{"put": "locks/" + name, "value": "held"} for name in names])
+
         async with self.db.lock(self.key, ttl=HOUR):
             watches = [self.db.watch(self.key) for _ in range(70)]
             for watch in watches:
                 await watch.__anext__()
             changes = asyncio.gather(*(watch.__anext__() for watch in watches))
-            waiters = [asyncio.create_task(stay_in(self.db.lock(self.key))) for _ in range(70)]
+            waiters = [asyncio.create_task(stay_in(self.db.lock(name))) for name in names]
             waiters += [asyncio.create_task(self.db.wait(self.key + "never")) for _ in range(70)]
             await until("all of them to block", lambda: threading.active_count() > 210)
 
@@ -314,6 +318,39 @@ class ClientTest(unittest.TestCase):
             self.assertRaises(RuntimeError, db.register, self.key, "", ttl=HOUR)
 
         self.assertEqual(db.get_many([self.key, "locks/" + self.key]), {})
+
+    @async_test
+    async def test_tasks_wait_for_lock_without_a_thread_each(self):
+        async def work():
+            async with self.db.lock(self.key, ttl=HOUR):
+                await self.db.add(self.key)
+
+        async with self.db.lock(self.key, ttl=HOUR):
+            waiters = [asyncio.create_task(work()) for _ in range(40)]
+            with self.assertRaises(dengine.LockHeld):
+                await stay_in(self.db.lock(self.key, wait=0.1))
+            self.assertLess(threading.active_count(), 10)
+            await cancel(*waiters[:35])
+
+        await asyncio.gather(*waiters[35:])
+        self.assertEqual((await self.db.get(self.key)).text, "5")
+
+    @async_test
+    async def test_threads_queue_for_lock_one_at_a_time(self):
+        await self.db.put("locks/" + self.key, "held")
+        async with DelayingProxy(b"queue=") as proxy:
+            db = dengine.Client(proxy.url, timeout=TIMEOUT)
+            first = threading.Thread(target=lambda: db.lock(self.key, ttl=HOUR, wait=TIMEOUT).release())
+            first.start()
+            await proxy.holding.wait()
+
+            with ThreadPoolExecutor() as executor, self.assertRaises(dengine.LockHeld):
+                await asyncio.wrap_future(executor.submit(db.lock, self.key, wait=0.3))
+            self.assertEqual([request for request in proxy.requests if b"&wait=0." in request], [])
+
+            proxy.resume.set()
+            await self.db.delete("locks/" + self.key)
+            await until("the first waiter to finish", lambda: not first.is_alive())
 
     def test_forked_process_does_not_rely_on_parents_threads(self):
         asyncio.run(self.db.get(self.key))  # leaves a thread idle

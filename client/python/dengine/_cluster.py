@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import math
+import os
 import posixpath
 import ssl
+import threading
 import time
-from typing import Any, Iterable, Mapping, NamedTuple, Sequence
+import weakref
+from typing import Any, Iterable, Iterator, Mapping, NamedTuple, Sequence
 from urllib.parse import quote
 
-from ._connection import MIN_WITHDRAW_LEAD, Attempt, AttemptTimeout, Server, Watchdog
+from ._connection import MIN_WITHDRAW_LEAD, STOP_CHECK_INTERVAL, Attempt, AttemptTimeout, Server, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
 from ._stop import NEVER, Stop, caller
 from ._values import Data, Item, encode_check, encode_op, parse_etag, parse_object, to_base64, to_bytes, to_item
@@ -121,6 +125,18 @@ class Cluster:
         self._servers = servers
         self._rotation = _Rotation(len(servers))
         self._headers = {"Authorization": "Bearer " + token} if token else {}
+        self._gates: weakref.WeakValueDictionary[object, threading.Semaphore] = weakref.WeakValueDictionary()
+
+    @contextlib.contextmanager
+    def take_turn(self, key: str, stop: Stop) -> Iterator[None]:
+        """Lets one thread at a time queue for a lock, so that waiters don't use up the files that its holder needs."""
+        gate = self._gates.setdefault((os.getpid(), key), threading.Semaphore())
+        while not gate.acquire(timeout=min(stop.deadline - time.monotonic(), STOP_CHECK_INTERVAL)):
+            stop.check()
+        try:
+            yield
+        finally:
+            gate.release()
 
     def read(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> dict[str, Item]:
         """Reads the given keys, omitting any that do not exist."""

@@ -27,7 +27,7 @@ if sys.platform == "linux":
 
 _IDLE_TIMEOUT = 30.0  # idle connections older than this are not reused
 _DIAL_STAGGER = 0.25  # delay between dials to a host's IP addresses (RFC 8305, section 5)
-_STOP_CHECK_INTERVAL = 0.25  # how often a blocked attempt checks for cancellation
+STOP_CHECK_INTERVAL = 0.25  # how often a blocked attempt checks for cancellation
 _UPLOAD_CHECK_INTERVAL = 0.05  # how often progress is checked until the request has been delivered
 
 # A write is withdrawn when its attempt has a quarter of its time left, clamped to this range.
@@ -78,7 +78,7 @@ class Watchdog:
         self._stop.check()
         if now >= self._expiry():
             raise AttemptTimeout("no response in time")
-        return min(self._expiry() - now, until_stop, _STOP_CHECK_INTERVAL)
+        return min(self._expiry() - now, until_stop, STOP_CHECK_INTERVAL)
 
     def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, can_withdraw: bool = False) -> _T:
         """Calls a blocking socket operation, using short timeouts so that we can check on the attempt in between."""
@@ -248,7 +248,7 @@ class Server:
             if self._tls:
                 if not isinstance(self._tls, ssl.SSLContext):  # gevent patched ssl after the context was created
                     self._tls = _new_context(self._ca)
-                sock.settimeout(_STOP_CHECK_INTERVAL)  # eventlet would otherwise keep the socket non-blocking
+                sock.settimeout(STOP_CHECK_INTERVAL)  # eventlet would otherwise keep the socket non-blocking
                 sock = self._tls.wrap_socket(sock, server_hostname=self._host, do_handshake_on_connect=False)
                 watchdog.run(sock, sock.do_handshake)
         except BaseException:

@@ -138,8 +138,10 @@ class Lease:
                     if not isinstance(last_error, LockHeld):
                         outage.warn(last_error)
                         stop.sleep(_OUTAGE_BACKOFF)
-                    elif self._acquire_in_turn(last_error.failed[0].etag, stop):
-                        return
+                    else:
+                        with self._cluster.take_turn(self.key, stop):
+                            if self._acquire_in_turn(last_error.failed[0].etag, stop):
+                                return
                     last_error = self._try_acquire(DEFAULT_TIMEOUT, DEFAULT_TIMEOUT, stop)
                 except Unavailable as error:
                     last_error = error

@@ -18,8 +18,10 @@ import asyncio
 import builtins
 import contextlib
 import functools
+import math
 import os
 import time
+import weakref
 from typing import Any, AsyncIterator, Callable, Iterable, Literal, Mapping, TypeVar
 
 from . import _client, _lock, _watch
@@ -27,7 +29,7 @@ from ._cluster import DEFAULT_TIMEOUT
 from ._errors import Unavailable
 from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
-from ._values import Data, Duration, Item, to_bytes, to_timeout
+from ._values import Data, Duration, Item, to_bytes, to_seconds, to_timeout
 
 __all__ = ["Client", "Lock", "Watch"]
 
@@ -52,6 +54,7 @@ class Client:
         self._db = _client.Client(url, token, certs, timeout, consistency)
         self._timeout = to_timeout(timeout)
         self._pool = Pool(_MAX_CONCURRENT_CALLS)
+        self._gates: weakref.WeakValueDictionary[object, asyncio.Lock] = weakref.WeakValueDictionary()
 
     async def _run(self, function: Callable[[], _T]) -> _T:
         """Runs a read or write once a thread is free. The wait counts towards the timeout."""
@@ -118,7 +121,14 @@ class Client:
     @contextlib.asynccontextmanager
     async def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None) -> AsyncIterator[Lock]:
         """Holds the named lock for the duration of an async with statement. It also excludes other tasks."""
-        async with _hold(lambda: self._db.lock(name, ttl, wait)) as lock:
+        seconds = math.inf if wait is None else to_seconds(wait, "wait")
+        gate = self._gates.setdefault((asyncio.get_running_loop(), to_bytes(name, "name")), asyncio.Lock())
+
+        async with contextlib.AsyncExitStack() as stack:
+            # Tasks wait for the cluster one at a time, or they could use up the threads and files that the holder
+            # needs. One that runs out of time before its turn still tries once.
+            async with _take_turn(gate, seconds) as remaining:
+                lock = await stack.enter_async_context(_hold(lambda: self._db.lock(name, ttl, remaining)))
             yield Lock(lock)
 
     @contextlib.asynccontextmanager
@@ -169,6 +179,21 @@ class Lock:
     def lost(self) -> bool:
         """True if the key changed or went unrenewed for 80% of its TTL. Long jobs should check this periodically."""
         return self._lock.lost
+
+
+@contextlib.asynccontextmanager
+async def _take_turn(gate: asyncio.Lock, seconds: float) -> AsyncIterator[float]:
+    """Holds the gate, or proceeds without it after the given time. Yields the time that remains."""
+    deadline = time.monotonic() + seconds
+    acquiring = asyncio.ensure_future(gate.acquire())
+    try:
+        await asyncio.wait([acquiring], timeout=None if seconds == math.inf else seconds)
+        yield max(deadline - time.monotonic(), 0)
+    finally:
+        if not acquiring.done():
+            acquiring.cancel()
+        elif not acquiring.cancelled():
+            gate.release()
 
 
 @contextlib.asynccontextmanager
