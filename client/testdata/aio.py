@@ -76,6 +76,13 @@ def hung_server():
         yield f"127.0.0.1:{server.getsockname()[1]}"
 
 
+@contextlib.contextmanager
+def settle_patiently():
+    """Gives cancelled writes enough time even on a busy machine."""
+    with mock.patch("dengine._cluster._SETTLE_TIMEOUT", TIMEOUT), mock.patch("dengine._threads._CLEANUP_WAIT", TIMEOUT):
+        yield
+
+
 def no_new_threads():
     return mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread"))
 
@@ -346,11 +353,80 @@ class ClientTest(unittest.TestCase):
 
             with ThreadPoolExecutor() as executor, self.assertRaises(dengine.LockHeld):
                 await asyncio.wrap_future(executor.submit(db.lock, self.key, wait=0.3))
-            self.assertEqual([request for request in proxy.requests if b"&wait=0." in request], [])
+            second_waiters_polls = [request for request in proxy.requests if b"&wait=0." in request]
+            self.assertEqual(second_waiters_polls, [])
 
             proxy.resume.set()
             await self.db.delete("locks/" + self.key)
             await until("the first waiter to finish", lambda: not first.is_alive())
+
+    @settle_patiently()
+    @async_test
+    async def test_cancelled_write_does_not_overwrite_next_one(self):
+        key = self.key + "a"
+        for name, write in {
+            "put": lambda db: db.put(key, "1"),
+            "add": lambda db: db.add(key.encode()),
+            "delete": lambda db: db.delete(key),
+            "delete_prefix": lambda db: db.delete_prefix(self.key),
+            "txn": lambda db: db.txn(iter([{"put": key, "value": "1"}])),
+        }.items():
+            async with DelayingProxy(b"/kv/txn") as proxy:
+                task = asyncio.create_task(write(dengine.aio.Client(proxy.url)))
+                await proxy.holding.wait()
+                task.cancel()
+                asyncio.get_running_loop().call_later(0, task.cancel)  # cuts the task's own wait short
+                await self.db.put(key, "7")
+                proxy.resume.set()
+                await proxy.answered.wait()
+
+            item = await self.db.get(key)
+            self.assertIsNotNone(item, name)
+            self.assertEqual(item.text, "7", name)
+
+    @settle_patiently()
+    @async_test
+    async def test_cancelled_write_is_settled_before_its_task_ends(self):
+        async with DelayingProxy(b"/kv/txn") as proxy:
+            task = asyncio.create_task(dengine.aio.Client(proxy.url).add(self.key))
+            await proxy.holding.wait()
+            await cancel(task)
+            settled = await self.db.get(self.key)
+            proxy.resume.set()
+            await proxy.answered.wait()
+
+        self.assertTrue(task.cancelled())
+        self.assertEqual(await self.db.get(self.key), settled)
+
+    @async_test
+    async def test_cancelled_write_is_not_resent_after_suspend(self):
+        async with DelayingProxy(b"/kv/txn") as proxy:
+            task = asyncio.create_task(dengine.aio.Client(proxy.url).add(self.key))
+            await proxy.holding.wait()
+            with mock.patch("time.time", return_value=time.time() + HOUR):
+                await cancel(task)
+                await until("the write to stop", lambda: threading.active_count() == 1)
+
+        self.assertEqual(len(proxy.requests), 1)
+
+    @async_test
+    async def test_cancelled_write_does_not_delay_other_keys(self):
+        started, resume = threading.Event(), threading.Event()
+        self.addCleanup(resume.set)
+
+        def stuck_add(*_):
+            started.set()
+            resume.wait()
+
+        with mock.patch("dengine.Client.add", stuck_add), mock.patch("dengine._threads._CLEANUP_WAIT", HOUR):
+            task = asyncio.create_task(self.db.add(self.key + "1"))
+            await until("the write to start", started.is_set)
+            task.cancel()
+            overlapping = asyncio.create_task(self.db.delete_prefix(self.key))
+            await self.db.put(self.key + "10", "")
+
+            resume.set()
+            self.assertEqual(await overlapping, 1)
 
     def test_forked_process_does_not_rely_on_parents_threads(self):
         asyncio.run(self.db.get(self.key))  # leaves a thread idle

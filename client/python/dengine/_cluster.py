@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from ._connection import MIN_WITHDRAW_LEAD, STOP_CHECK_INTERVAL, Attempt, AttemptTimeout, Server, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
-from ._stop import NEVER, Stop, caller
+from ._stop import NEVER, Interrupted, Stop, caller
 from ._values import Data, Item, encode_check, encode_op, parse_etag, parse_object, to_base64, to_bytes, to_item
 
 log = logging.getLogger("dengine")
@@ -30,6 +30,7 @@ BLOCKING_PROGRESS_LIMIT = 3.0  # initial progress limit for requests that retry 
 _MIN_PROGRESS_LIMIT = 0.1
 _HUNG_THRESHOLD = 1.0  # switch servers once calls have waited this long without any being served
 _MAX_WRITE_RETRY_TIME = 300.0  # half of the default idempotency-window
+_SETTLE_TIMEOUT = 0.25  # how long a cancelled write waits for a definitive response
 _WARNING_INTERVAL = 5.0  # how long an outage lasts before it is logged, and how often the warning repeats
 
 _STORED_STATUSES = (409, 412)  # rejections that the cluster stores under the Idempotency-Key
@@ -185,7 +186,16 @@ class Cluster:
     def transact(self, writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]],
                  limits: Limits, headers: Mapping[str, str] | None = None) -> list[dict[str, int]]:
         body = {"if": [encode_check(c) for c in checks], "then": [encode_op(w) for w in writes]}
-        results = self.send_json("/kv/txn", "results", limits, body, headers)["results"]
+        start = time.time()
+        try:
+            results = self.send_json("/kv/txn", "results", limits, body, headers)["results"]
+        except Interrupted:
+            # The write may still be in flight. Once a retry has been answered, it is just a duplicate and cannot
+            # overwrite a later write.
+            if headers and "Idempotency-Key" in headers and time.time() - start < _MAX_WRITE_RETRY_TIME:
+                with contextlib.suppress(Error):
+                    self.send_json("/kv/txn", "results", Limits(time.monotonic() + _SETTLE_TIMEOUT), body, headers)
+            raise
         return [{name: int(str(value).strip('"')) for name, value in result.items()} for result in results]
 
     def send_json(self, path: str, field: str, limits: Limits, body: Any = None,

@@ -6,20 +6,18 @@ import asyncio
 import atexit
 import collections
 import concurrent.futures
-import contextlib
 import math
 import os
 import sys
 import threading
 from typing import Any, Callable, Generic, TypeVar
 
-from ._errors import Error
 from ._stop import Interrupted, caller
 
 # Starting a thread blocks the event loop until the thread runs, so threads wait briefly for another call.
 _IDLE_TIMEOUT = 0.25
-_CLEANUP_WAIT = 1.0  # how long a cancelled task waits for clean_up
-_EXIT_WAIT = 5.0  # how long the process waits for it before exiting
+_CLEANUP_WAIT = 1.0  # how long a cancelled task waits for its thread
+_EXIT_WAIT = 5.0  # how long the process waits for clean_up before exiting
 
 _T = TypeVar("_T")
 
@@ -28,6 +26,7 @@ class Call(Generic[_T]):
     """A blocking function that runs in a Pool."""
 
     def __init__(self, function: Callable[[], _T]):
+        self.started = False
         self._function = function
         self._cancelled = threading.Event()
         self.future: concurrent.futures.Future[_T] = concurrent.futures.Future()
@@ -35,6 +34,7 @@ class Call(Generic[_T]):
 
     def run(self) -> None:
         """Runs the function in the current thread, unless the call has already been interrupted."""
+        self.started = True
         if self._cancelled.is_set():
             self.future.set_exception(Interrupted())
             return
@@ -123,17 +123,20 @@ async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
     _cleanups.add(future)
     future.add_done_callback(_cleanups.discard)
     if cancelled:
-        await _wait_briefly(future)
+        await wait_briefly(future)
         return
 
     try:
         await asyncio.wrap_future(future)
     except asyncio.CancelledError:
-        await _wait_briefly(future)
+        await wait_briefly(future)
         raise
 
 
-async def _wait_briefly(future: concurrent.futures.Future[None]) -> None:
+async def wait_briefly(future: concurrent.futures.Future[Any]) -> None:
     """Waits for a future for up to _CLEANUP_WAIT, and ignores its result."""
-    with contextlib.suppress(asyncio.TimeoutError, Error):
-        await asyncio.wait_for(asyncio.wrap_future(future), _CLEANUP_WAIT)
+    waiter = asyncio.wrap_future(future)
+    try:
+        await asyncio.wait([waiter], timeout=_CLEANUP_WAIT)
+    finally:
+        waiter.cancel()  # also keeps asyncio from logging its exception
