@@ -26,6 +26,9 @@ type client struct {
 	acked   int    // writes that must have been applied
 	unknown int    // writes that may have been applied
 
+	rings      *atomic.Int64 // see trial.rings
+	bellWrites int64         // the bell's number of writes, as last seen by pollChanges
+
 	// These fields may be used by other goroutines.
 	started, finished atomic.Int64 // numbers of steps
 	hurried           atomic.Bool  // the client must not pause

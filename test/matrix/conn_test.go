@@ -4,10 +4,13 @@ import (
 	"bufio"
 	"cmp"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -42,6 +45,14 @@ func (r request) as(f framing) request     { r.framing = f; return r }
 func (r request) wants(status int) request { r.status = status; return r }
 
 func (r request) method() string { return strings.Fields(r.line)[0] }
+
+var (
+	readRE     = regexp.MustCompile(`^(GET |HEAD |POST /kv/get\b)`)
+	positionRE = regexp.MustCompile(`[?&]since=[^&]`)
+)
+
+func (r request) isRead() bool      { return readRE.MatchString(r.line) }
+func (r request) hasPosition() bool { return positionRE.MatchString(r.line) }
 
 // encode returns the request's wire form.
 func (r request) encode(token string) (head, body string) {
@@ -85,14 +96,24 @@ const (
 	cutOff      symptom = "response cut off"
 	stuck       symptom = "still waiting for a response"
 	stuckInBody symptom = "still waiting for the rest of the response"
+	timedOut    symptom = "timed out"
 	wrongResult symptom = "wrong result"
 )
+
+// symptomOf returns timedOut if err means that the client gave up waiting, and otherwise fallback.
+func symptomOf(err error, fallback symptom) symptom {
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return timedOut
+	}
+	return fallback
+}
 
 // A failure describes a failed request.
 type failure struct {
 	symptom    symptom
 	detail     string
 	status     int           // set for errorStatus
+	request    request       // set if the response had an unexpected status
 	took       time.Duration // how long the step had been running
 	notApplied bool          // the response says that the write was not applied
 }
@@ -134,7 +155,7 @@ func (c *conn) pipeline(requests ...request) ([]response, error) {
 	defer c.inFlight.Store(false)
 	if err := c.send(requests); err != nil {
 		c.close()
-		return nil, &failure{symptom: noResponse, detail: err.Error()}
+		return nil, &failure{symptom: symptomOf(err, noResponse), detail: err.Error()}
 	}
 
 	var responses []response
@@ -198,7 +219,7 @@ func (c *conn) receive(r request) (response, error) {
 	}
 	resp, err := http.ReadResponse(c.reader, &http.Request{Method: r.method()})
 	if err != nil {
-		return response{}, &failure{symptom: noResponse, detail: err.Error()}
+		return response{}, &failure{symptom: symptomOf(err, noResponse), detail: err.Error()}
 	}
 
 	c.inBody.Store(true)
@@ -206,7 +227,7 @@ func (c *conn) receive(r request) (response, error) {
 	var body strings.Builder
 	body.Grow(int(max(resp.ContentLength, 0)))
 	if _, err := io.Copy(&body, resp.Body); err != nil {
-		return response{}, &failure{symptom: cutOff, detail: fmt.Sprintf("%v after %d bytes", err, body.Len())}
+		return response{}, &failure{symptom: symptomOf(err, cutOff), detail: fmt.Sprintf("%v after %d bytes", err, body.Len())}
 	}
 	if resp.Close {
 		c.close()
@@ -217,6 +238,7 @@ func (c *conn) receive(r request) (response, error) {
 			symptom:    errorStatus,
 			detail:     fmt.Sprintf("%d %.300s", resp.StatusCode, strings.TrimSpace(body.String())),
 			status:     resp.StatusCode,
+			request:    r,
 			notApplied: resp.Header.Get(protocol.HeaderOutcome) == string(protocol.NotApplied),
 		}
 	}

@@ -59,7 +59,10 @@ func pipelinedReads(c *client) error {
 
 // A page is the response to a read of many keys.
 type page struct {
-	Items  []struct{ Key, Value string }
+	Items []struct {
+		Key, Value string
+		Writes     int64
+	}
 	Cursor string
 	Since  string
 }
@@ -126,10 +129,30 @@ func pollETag(line string) step {
 	}
 }
 
+// pollChanges waits for the bell to change. A poll may return no items, but it must neither repeat a
+// change nor miss one that was acknowledged before it started.
 func pollChanges(c *client) error {
+	acked := c.rings.Load() + 1 // seed also writes the bell
 	p, err := c.readPage(req("GET /kv?prefix=bell&wait=25s&since={last}"))
-	c.last = p.Since // start over after an error
-	return err
+	if err != nil {
+		c.last, c.bellWrites = "", 0 // start over
+		return err
+	}
+	c.last = p.Since
+
+	for _, item := range p.Items {
+		if item.Key != "bell" {
+			return fmt.Errorf("changes = %v, want only the bell", p.Items)
+		}
+		if item.Writes <= c.bellWrites {
+			return fmt.Errorf("the poll returned write %d of the bell, want one after %d", item.Writes, c.bellWrites)
+		}
+		c.bellWrites = item.Writes
+	}
+	if c.bellWrites < acked {
+		return fmt.Errorf("the polls have reached write %d of the bell, want at least %d", c.bellWrites, acked)
+	}
+	return nil
 }
 
 // put verifies the number of writes that the response reports for the key.

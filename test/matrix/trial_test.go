@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -47,6 +48,7 @@ type trial struct {
 	fault    fault
 	balancer *conn // for the trial's own requests
 	clients  []*client
+	rings    atomic.Int64 // number of successful calls to ring
 
 	failed  *harness.Process // a node that must not be asked anything, because it may be frozen
 	exposed map[string]bool  // names of the rows that had a request in flight at a fault
@@ -83,7 +85,7 @@ func newTrial(t *testing.T, f fault, o harness.Options, secure bool) *trial {
 		}
 		for range n {
 			key := fmt.Sprintf("client%03d", len(tr.clients))
-			cl := &client{conn: conn{endpoint: balancer}, row: r, key: key, etag: etag}
+			cl := &client{conn: conn{endpoint: balancer}, row: r, key: key, etag: etag, rings: &tr.rings}
 			t.Cleanup(cl.close)
 			tr.clients = append(tr.clients, cl)
 		}
@@ -155,8 +157,11 @@ func closedWithin(done <-chan struct{}, timeout time.Duration) bool {
 // ring writes the key that long polls are waiting for.
 func (tr *trial) ring() error {
 	defer tr.balancer.close() // it may be idle for longer than the balancer allows
-	_, err := tr.balancer.do(req("PUT /kv/bell"))
-	return err
+	if _, err := tr.balancer.do(req("PUT /kv/bell")); err != nil {
+		return err
+	}
+	tr.rings.Add(1)
+	return nil
 }
 
 // strike calls inject while the clients are sending one request after another.
