@@ -11,7 +11,7 @@ import (
 // writes terms and votes one at a time, in the order in which they arrive.
 type disk struct {
 	*raft.InmemStore
-	monotonic bool // forbid gaps, like raft-wal
+	monotonic bool // forbid gaps
 
 	logWrites, termWrites gate
 	writer                chan struct{} // held during a term or vote write

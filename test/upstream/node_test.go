@@ -25,7 +25,7 @@ type node struct {
 // An option changes a node before its first start.
 type option func(*testing.T, *node)
 
-// monotonicLog makes the log store forbid gaps, as raft-wal does.
+// monotonicLog makes the log store forbid gaps.
 func monotonicLog(_ *testing.T, n *node) { n.disk.monotonic = true }
 
 // fileSnapshots stores snapshots in files, and keeps the last two.

@@ -12,27 +12,28 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
 )
 
-// legacyFile returns a file written by the revision that its directory is named after. Never
-// regenerate these files.
-func legacyFile(t *testing.T, name string) []byte {
+// storedBackup returns a JSON backup that every version must be able to restore. Never regenerate
+// the file.
+func storedBackup(t *testing.T) []byte {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", name))
+	b, err := os.ReadFile("testdata/backup.json")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return b
 }
 
-// Restoring a JSON backup from a development build preserves its keys, values, ETags and TTLs.
-func TestBackupFromOlderBuildCanBeRestored(t *testing.T) {
+// Restoring a JSON backup preserves its keys, values, ETags and TTLs.
+func TestStoredJSONBackupCanBeRestored(t *testing.T) {
 	t.Parallel()
-	c := restoreCluster(t, 1, legacyFile(t, "11d1590e/backup.json"))
+	c := restoreCluster(t, 1, storedBackup(t))
 	c.startAll()
 	l := c.Leader()
 
@@ -56,26 +57,38 @@ func TestBackupFromOlderBuildCanBeRestored(t *testing.T) {
 	}
 }
 
-// Any attempt to open a data directory from an older build must fail with migration instructions
-// and leave the directory untouched.
-func TestDataDirFromOlderBuildIsRejected(t *testing.T) {
+// identityJSON returns the contents of a node.json with a valid checksum.
+func identityJSON(t *testing.T, format int, logStore string) string {
+	t.Helper()
+	dir := t.TempDir()
+	id := datadir.Identity{Format: format, LogStore: logStore, Name: "n1"}
+	if err := datadir.WriteJSON(filepath.Join(dir, "node.json"), id); err != nil {
+		t.Fatal(err)
+	}
+	return readFiles(t, dir)["node.json"]
+}
+
+// Any attempt to open a data directory with an unknown format or log store must fail with migration
+// instructions and leave the directory untouched.
+func TestDataDirInUnknownFormatIsRejected(t *testing.T) {
 	t.Parallel()
-	identity := string(legacyFile(t, "11d1590e/node.json"))
-	walIdentity := string(legacyFile(t, "3d80800e/node.json"))
-	const jsonBackup, anyBackup = "dengine-node backup --format json", "dengine-node backup --out"
+	older := identityJSON(t, 4, "bolt")
+	newer := identityJSON(t, 6, "bolt")
+	otherStore := identityJSON(t, 5, "other")
 
 	for _, tt := range []struct {
-		name, advice string
-		files        map[string]string
+		name  string
+		files map[string]string
 	}{
-		{"stopped", jsonBackup, map[string]string{
-			"node.json": identity, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state",
+		{"older format", map[string]string{
+			"node.json": older, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state",
 		}},
-		{"copied without LOCK", jsonBackup, map[string]string{"node.json": identity}},
-		{"interrupted restore", jsonBackup, map[string]string{"successor/node.json": identity, "LOCK": "4711\n"}},
-		{"without checksums", jsonBackup, map[string]string{"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"}},
-		{"raft-wal", anyBackup, map[string]string{"node.json": walIdentity, "LOCK": "4711\n", "wal/meta.json": "{}"}},
-		{"raft-wal, interrupted restore", anyBackup, map[string]string{"successor/node.json": walIdentity}},
+		{"newer format", map[string]string{"node.json": newer, "LOCK": "4711\n"}},
+		{"copied without LOCK", map[string]string{"node.json": older}},
+		{"interrupted restore", map[string]string{"successor/node.json": older, "LOCK": "4711\n"}},
+		{"without checksums", map[string]string{"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"}},
+		{"other store", map[string]string{"node.json": otherStore, "LOCK": "4711\n", "other/meta.json": "{}"}},
+		{"other store, interrupted restore", map[string]string{"successor/node.json": otherStore}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cfg := newCluster(t, 1).Configs[0]
@@ -91,10 +104,10 @@ func TestDataDirFromOlderBuildIsRejected(t *testing.T) {
 
 			_, openErr := clustertest.Open(cfg, nil)
 			_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(legacyFile(t, "11d1590e/backup.json")), nil)
+			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(storedBackup(t)), nil)
 
 			for op, err := range map[string]error{"Open": openErr, "OpenSurvivor": recoverErr, "Restore": restoreErr} {
-				wantErrorContains(t, op, err, tt.advice, "dengine-node restore")
+				wantErrorContains(t, op, err, "dengine-node backup --format json", "dengine-node restore")
 			}
 			if diff := cmp.Diff(tt.files, readFiles(t, cfg.DataDir)); diff != "" {
 				t.Errorf("data directory was modified (-want +got):\n%s", diff)

@@ -61,7 +61,7 @@ func TestUnclaimedVacancyIsOfferedToTwiceAsManyWaiters(t *testing.T) {
 	}
 }
 
-// The number of waiters to wake used to double in every round, until it overflowed.
+// The number of waiters to wake must not keep doubling until it overflows.
 func TestWaiterCanRejoinWithoutEverClaimingKey(t *testing.T) {
 	t.Parallel()
 	n := startWithHeldLock(t)

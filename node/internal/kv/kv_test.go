@@ -143,7 +143,7 @@ func TestDecodeEntryRejectsCorruption(t *testing.T) {
 	}
 
 	wantRejected("an overlong number", []byte{5, 0x81, 0x00, 0, 0, 0})
-	wantRejected("an entry from a development build", []byte{4, 1, 0, 0})
+	wantRejected("an entry in an unknown format", []byte{4, 1, 0, 0})
 	wantRejected("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
 	wantRejected("an unknown kind of deduplication ID", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
 	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIdempotencyKeyBytes+1)

@@ -7,35 +7,27 @@ import (
 	"path/filepath"
 )
 
-// identityFormat is the format version of the entire directory. Versions 1 to 4 were used by
-// development builds.
+// identityFormat is the format version of the entire directory.
 const identityFormat = 5
 
-// logStore identifies raft-boltdb in the identity file. Development builds could also write "wal",
-// for raft-wal.
+// logStore identifies raft-boltdb in the identity file.
 const logStore = "bolt"
 
-// restoreAdvice is the last step of moving data out of a directory that this version cannot read.
-const restoreAdvice = `then move all data directories aside and restore FILE with this version, using "dengine-node restore" ` +
-	`or "dengine-up --restore"; see docs/reference/compatibility.md`
-
-// checkFormat returns an error with instructions if the data directory is in an unsupported format.
-// It does not modify the directory, so the build that created it can still use it.
+// checkFormat returns an error with instructions if the data directory has an unknown format or log
+// store. It does not modify the directory, so the version that created it can still use it.
 func checkFormat(dir string) error {
 	// After an interrupted restore, the only identity file may be in the successor subdirectory.
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
-		switch id := peekIdentity(dir, file); {
-		case id.Format > identityFormat:
-			return fmt.Errorf("data directory %s is in format %d, but this version reads format %d; install the newer version",
-				dir, id.Format, identityFormat)
-		case id.Format > 0 && id.Format < identityFormat:
-			return fmt.Errorf("data directory %s was written by a development build and has been left unchanged; to keep its data, "+
-				`start the cluster with that build and run its "dengine-node backup --format json --out FILE", `+
-				restoreAdvice, dir)
-		case id.LogStore == "wal":
-			return fmt.Errorf("data directory %s stores its log in raft-wal, which this version cannot read, and has been left unchanged; "+
-				`to keep its data, start the cluster with the build that wrote it and run its "dengine-node backup --out FILE", `+
-				restoreAdvice, dir)
+		id := peekIdentity(dir, file)
+		if id.Format == 0 { // missing or damaged
+			continue
+		}
+
+		if id.Format != identityFormat || id.LogStore != logStore {
+			return fmt.Errorf("data directory %s has format %d and log store %q, but this version needs format %d and %q, "+
+				`so it was left unchanged; run the version that wrote it, or move the data with that version's `+
+				`"dengine-node backup --format json" and this version's "dengine-node restore"; see docs/reference/compatibility.md`,
+				dir, id.Format, id.LogStore, identityFormat, logStore)
 		}
 	}
 	return nil
@@ -46,7 +38,7 @@ func checkFormat(dir string) error {
 func peekIdentity(dir, file string) Identity {
 	path := filepath.Join(dir, file)
 	var id Identity
-	if ReadJSON(dir, path, &id) != nil { // format 1 had no checksum
+	if ReadJSON(dir, path, &id) != nil { // another format may have no checksum
 		raw, _ := os.ReadFile(path)
 		_ = json.Unmarshal(raw, &id)
 	}
