@@ -100,8 +100,8 @@ type Config struct {
 	Transport http.RoundTripper
 
 	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is
-	// long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
-	// because the cluster only remembers them for 10.
+	// long enough for a failover, but not for very slow disks. Writes are never retried for more than
+	// 5 minutes, because the cluster only remembers them for 10.
 	Timeout time.Duration
 
 	// Consistency applies to Get, GetMany and List. It defaults to Linearizable, regardless of the

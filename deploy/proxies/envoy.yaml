@@ -110,8 +110,8 @@ static_resources:
                           match: { prefix: / }
                           route:
                             cluster: leader
-                            # This timeout is longer than the 10 s after which a node reports a write
-                            # as undecided, so the client gets the node's response.
+                            # A node waits at most 28 s for a write. This timeout is longer, so the
+                            # client gets the node's response.
                             timeout: 30s
                             retry_policy:
                               retry_on: connect-failure

@@ -50,7 +50,7 @@ type Config struct {
 // the other nodes.
 type Forwarder struct {
 	cfg      Config
-	locks    lockQueues
+	locks    conflictQueues
 	inFlight atomic.Int64 // number of active Commit calls
 	idle     syncs.Signal // notified when inFlight drops to zero
 
@@ -63,7 +63,7 @@ type Forwarder struct {
 func New(cfg Config) *Forwarder {
 	return &Forwarder{
 		cfg:         cfg,
-		locks:       lockQueues{queues: make(map[string][]*keyLock), byToken: make(map[LockToken]*keyLock)},
+		locks:       conflictQueues{queues: make(map[string][]*keyLock), byToken: make(map[LockToken]*keyLock)},
 		linkServers: make(map[string]*linkServer),
 	}
 }
@@ -87,7 +87,7 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 		switch {
 		case errors.Is(err, fsm.ErrSkipped) && hasDedupID:
 			// Retrying is safe because the state machine detects duplicates. Use a non-zero token
-			// to bypass the lock queues, since a lock conflict would tell us nothing about the
+			// to bypass the conflict queues, since a lock conflict would tell us nothing about the
 			// earlier attempt.
 			inDoubt = true
 			token = max(token, 1)

@@ -92,9 +92,9 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 	}
 }
 
-// lockQueues holds the leader's per-key queues of transactions. A lock joins all of its queues
+// conflictQueues holds the leader's per-key queues of transactions. A lock joins all of its queues
 // atomically, so the queues are consistently ordered and cannot deadlock.
-type lockQueues struct {
+type conflictQueues struct {
 	mu      sync.Mutex
 	queues  map[string][]*keyLock
 	byToken map[LockToken]*keyLock // every queued lock, whether or not it has been granted
@@ -113,7 +113,7 @@ type keyLock struct {
 
 // await joins the queue for each key and blocks until the lock is granted. If possible, it also
 // places a hold on reads. It returns the zero LockResponse if ctx is done first.
-func (q *lockQueues) await(ctx context.Context, keys []string, reads []kv.Range) LockResponse {
+func (q *conflictQueues) await(ctx context.Context, keys []string, reads []kv.Range) LockResponse {
 	lock := &keyLock{keys: keys, reads: newSpanSet(reads), token: LockToken(max(1, rand.Uint64())), granted: make(chan struct{})}
 
 	q.mu.Lock()
@@ -134,7 +134,7 @@ func (q *lockQueues) await(ctx context.Context, keys []string, reads []kv.Range)
 }
 
 // tryGrant grants the lock if it is at the front of all its queues. q.mu must be held.
-func (q *lockQueues) tryGrant(lock *keyLock) {
+func (q *conflictQueues) tryGrant(lock *keyLock) {
 	blocked := func(key string) bool { return q.queues[key][0] != lock }
 	if lock.expiry == nil && !slices.ContainsFunc(lock.keys, blocked) {
 		lock.expiry = time.AfterFunc(MaxLockDuration, func() { q.release(lock.token) })
@@ -144,7 +144,7 @@ func (q *lockQueues) tryGrant(lock *keyLock) {
 }
 
 // release removes a lock from its queues. It is a no-op if the lock was already released.
-func (q *lockQueues) release(token LockToken) {
+func (q *conflictQueues) release(token LockToken) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
@@ -176,7 +176,7 @@ func (q *lockQueues) release(token LockToken) {
 
 // firstLockedCheck returns the index of the first check in txn whose key has a queue, or -1 if
 // there is none. Transactions that are read-only or would not be retried are exempt from waiting.
-func (q *lockQueues) firstLockedCheck(txn *kv.Txn) int {
+func (q *conflictQueues) firstLockedCheck(txn *kv.Txn) int {
 	if txn == nil || !txn.Optimistic || len(txn.Changes) == 0 {
 		return -1
 	}
