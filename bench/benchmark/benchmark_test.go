@@ -244,7 +244,7 @@ func TestReportShowsResultsAndFailures(t *testing.T) {
 
 	out := r.Provenance() + r.Tables()
 	for _, want := range []string{
-		"|slow          |30 ms (≤15) **missed**|\n",
+		"|slow |30 ms|\n",
 		"|ours, strong          |1000 (20)|\n",
 		"Failed measurements: 1.",
 		"`make it`. Revision abc, 2026-01-02, 2 cores",

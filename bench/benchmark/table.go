@@ -72,10 +72,10 @@ func (r Result) Tables() string {
 		cells = append(cells, Cell{name, ClientsHeading(row.Connections), row.Speed()})
 	}
 	slices.SortStableFunc(cells, func(a, b Cell) int { return strings.Compare(a.Row, b.Row) })
-	return VerdictTable("ratio (target)", r.Ratios) + "\n" + PivotTable(SpeedHeading, cells)
+	return VerdictTable("ratio", r.Ratios) + "\n" + PivotTable(SpeedHeading, cells)
 }
 
-// VerdictTable returns a table of medians and their targets, with one column per connection count.
+// VerdictTable returns a table of medians, with one column per connection count.
 func VerdictTable(corner string, verdicts []Verdict) string {
 	var cells []Cell
 	for _, v := range verdicts {
@@ -96,7 +96,7 @@ func ClientsHeading(n int) string {
 	return fmt.Sprintf("%d clients", n)
 }
 
-// text formats the median and its target for a table cell.
+// text formats the median for a table cell.
 func (v Verdict) text() string {
 	text := FormatNumber(v.Median)
 	if v.Ratio || v.Metric == Fairness {
@@ -104,17 +104,23 @@ func (v Verdict) text() string {
 	} else if _, unit, ok := strings.Cut(string(v.Metric), " "); ok {
 		text += " " + unit
 	}
-
-	if v.AtLeast > 0 {
-		text += fmt.Sprintf(" (≥%v)", v.AtLeast)
-	}
-	if v.AtMost > 0 {
-		text += fmt.Sprintf(" (≤%v)", v.AtMost)
-	}
-	if !v.Met {
-		text += " **missed**"
-	}
 	return text
+}
+
+// MissedTargets returns one line for each target that was not met.
+func (r Result) MissedTargets() (lines []string) {
+	for _, v := range r.Ratios {
+		if v.Met {
+			continue
+		}
+
+		want := fmt.Sprint("at most ", v.AtMost)
+		if v.Median < v.AtLeast {
+			want = fmt.Sprint("at least ", v.AtLeast)
+		}
+		lines = append(lines, fmt.Sprintf("%s, %s: %s, want %s", v.Name, ClientsHeading(v.Connections), v.text(), want))
+	}
+	return lines
 }
 
 // SpeedHeading is the table heading for values formatted by Sample.Speed.

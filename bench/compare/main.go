@@ -113,11 +113,7 @@ func measureAll(p *harness.Program, o options, chosen []suite, stdout io.Writer)
 func checkResult(o options, r benchmark.Result) error {
 	problems := r.Problems
 	if o.enforceLimits {
-		for _, v := range r.Ratios {
-			if !v.Met {
-				problems = append(problems, fmt.Sprintf("%s, %d connections: %v", v.Name, v.Connections, v.Median))
-			}
-		}
+		problems = append(problems, r.MissedTargets()...)
 	}
 
 	if len(problems) > 0 {

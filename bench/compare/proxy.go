@@ -323,7 +323,7 @@ func proxyTables(r benchmark.Result) string {
 		}
 	}
 
-	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy (target)", ratios) +
+	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy", ratios) +
 		fmt.Sprintf("\nWith %d clients:\n\n", defaultConnections) +
 		benchmark.PivotTable(benchmark.SpeedHeading, speeds) + "\n" +
 		benchmark.PivotTable("µs of CPU per request (MiB of memory)", costs)

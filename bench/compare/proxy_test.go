@@ -106,8 +106,8 @@ func TestProxyReportOmitsWhatWasNotMeasured(t *testing.T) {
 	t.Parallel()
 	w := workloads()[0]
 	for perSecond, want := range map[float64]string{
-		69: "|0.69 (≥0.7) **missed**|",
-		71: "|0.71 (≥0.7)|",
+		69: "|0.69|",
+		71: "|0.71|",
 	} {
 		var rec benchmark.Recorder
 		sample := benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1}

@@ -42,7 +42,7 @@ func scaleSuite(sizes []int) suite {
 		name: "scale", seconds: 5, groups: groups,
 		targets:  func() []benchmark.Target { return scaleTargets(sizes) },
 		versions: func() (map[string]string, []string) { return nil, nil },
-		tables:   func(r benchmark.Result) string { return benchmark.VerdictTable("figure (target)", r.Ratios) },
+		tables:   func(r benchmark.Result) string { return benchmark.VerdictTable("figure", r.Ratios) },
 	}
 }
 

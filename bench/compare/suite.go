@@ -153,13 +153,16 @@ func (s suite) file(o options) string {
 	return filepath.Join(o.outDir, s.name+".json")
 }
 
-// report saves and prints a result.
+// report saves a result, and prints it along with any missed targets.
 func (s suite) report(o options, r benchmark.Result, stdout io.Writer) error {
 	file := s.file(o)
 	if err := stats.Save(file, r); err != nil {
 		return err
 	}
 	fmt.Fprintf(stdout, "%s\nAll figures: %s\n", s.page(r), file)
+	for _, line := range r.MissedTargets() {
+		fmt.Fprintln(stdout, "Missed target:", line)
+	}
 	return nil
 }
 

@@ -10,8 +10,7 @@ import (
 	"github.com/dengine/dengine/test/failover"
 )
 
-// unknownRevision is shown for rows that were measured outside a git repository or before we
-// started recording revisions.
+// unknownRevision is shown for rows that were measured outside a git repository.
 const unknownRevision = "unknown"
 
 // cells returns the date and revision as table cells.
@@ -33,19 +32,14 @@ func failoverPage(r *results[failover.Row]) string {
 			for _, n := range []int{f.Attempts, f.Failed, f.FailedReads + f.StaleReads, f.Lost, f.Duplicated} {
 				row = append(row, fmt.Sprint(n))
 			}
-			longest := fmt.Sprintf("%.0f", f.StallMax)
-			if len(f.Exceeded) > 0 {
-				longest += missedMarker
-			}
-			row = append(row, fmt.Sprintf("%.0f", f.StallP50), longest, fmt.Sprintf("%.0f", f.Slowest))
+			row = append(row, fmt.Sprintf("%.0f", f.StallP50), fmt.Sprintf("%.0f", f.StallMax), fmt.Sprintf("%.0f", f.Slowest))
 			rows = append(rows, append(row, rec.Origin.cells()...))
 		}
 	}
 
 	return "# make failover\n\n## When the leader fails\n\n" +
 		"Each cell has the median stall, and the mean number of failed requests for each fault.\n\n" + overview(r) +
-		"\n## All faults\n\nTimes are in ms. Failures are sums of all attempts. " +
-		"\"missed\" means that the median or the longest stall is over its limit.\n\n" +
+		"\n## All faults\n\nTimes are in ms. Failures are sums of all attempts.\n\n" +
 		benchmark.AlignedTable(header, rows)
 }
 
@@ -90,9 +84,6 @@ func failedPerAttempt(r failover.Row) (mean float64, text string) {
 	return mean, benchmark.FormatNumber(mean)
 }
 
-// missedMarker flags a row that exceeds one of its limits.
-const missedMarker = " **missed**"
-
 func failoverChart(r *results[failover.Row]) benchmark.Chart {
 	chart := benchmark.Chart{Title: "What clients see when the leader fails, at 400 writes per second (less is better)"}
 	var shown []record[failover.Row]
@@ -119,12 +110,9 @@ func hostilePage(r *results[attackStats]) string {
 	for _, attack := range failover.Attacks() {
 		for _, rec := range r.forFault(attack.Name) {
 			f := rec.Stats
-			during := fmt.Sprintf("%.0f", f.P99During)
-			if f.Exceeded != "" {
-				during += missedMarker
-			}
 			row := []string{
-				rec.Fault, rec.Frontend, fmt.Sprint(f.Requests), fmt.Sprint(f.Failed), fmt.Sprintf("%.0f", f.P99Before), during,
+				rec.Fault, rec.Frontend, fmt.Sprint(f.Requests), fmt.Sprint(f.Failed),
+				fmt.Sprintf("%.0f", f.P99Before), fmt.Sprintf("%.0f", f.P99During),
 			}
 			rows = append(rows, append(row, rec.Origin.cells()...))
 		}
