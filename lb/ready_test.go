@@ -108,7 +108,7 @@ func TestReadinessFailsWhileBackendRefusesConnections(t *testing.T) {
 
 			_ = ln.Close()
 			sendRaw(t, bal.Addr(), "GET / HTTP/1.0\r\n\r\n")
-			bal.waitUntilNotReady(t, "the health port is responding but the client port is not")
+			bal.waitUntilNotReady(t, "the client port is not responding")
 
 			ln, err = net.Listen("tcp", addr)
 			if err != nil {

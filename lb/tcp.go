@@ -32,7 +32,9 @@ func (c *Config) healthAddr(be Backend) string {
 	return cmp.Or(be.Health, be.HTTP)
 }
 
-func (c *Config) validateTCP() error {
+// validateHealthAddrs checks that each backend has its own health address, and that the addresses
+// suit TCP mode if it is enabled.
+func (c *Config) validateHealthAddrs() error {
 	byHealth := make(map[string]string)
 	for _, be := range c.Backends {
 		health := strings.TrimPrefix(c.healthAddr(be), healthcheck.HTTPS)
@@ -47,7 +49,7 @@ func (c *Config) validateTCP() error {
 				be.HTTP)
 		}
 
-		if other := byHealth[health]; c.TCP && other != "" {
+		if other := byHealth[health]; other != "" {
 			return fmt.Errorf("backends %q and %q have the same health port %s; give each its own, as in http=%s,health=HOST:PORT",
 				other, be.HTTP, health, be.HTTP)
 		}
@@ -58,5 +60,5 @@ func (c *Config) validateTCP() error {
 		}
 	}
 
-	return validateAddr("listen replicas", cmp.Or(c.ListenReplicas, c.Listen))
+	return nil
 }
