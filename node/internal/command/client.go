@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -45,6 +47,23 @@ func newClient(c *cli.Context) (*client.Client, error) {
 	return client.New(cfg)
 }
 
+// warnIfUnreachable returns a context whose requests print a warning when every address has
+// repeatedly failed to connect. The client keeps retrying, since the cluster may be restarting.
+func warnIfUnreachable(c *cli.Context) context.Context {
+	const attemptsPerURL = 4
+	urls := c.String("url")
+	limit := int64(attemptsPerURL * len(strings.Split(urls, ",")))
+
+	var failures atomic.Int64
+	return httptrace.WithClientTrace(c.Context, &httptrace.ClientTrace{ConnectDone: func(network, _ string, err error) {
+		if err == nil || network == "unix" {
+			failures.Store(0)
+		} else if failures.Add(1) == limit {
+			fmt.Fprintf(c.App.ErrWriter, "cannot connect to %s, retrying; is the cluster running?\n", urls)
+		}
+	}})
+}
+
 // errorCodeRE matches the codes in dengine's error responses.
 var errorCodeRE = regexp.MustCompile(`^[a-z_]+$`)
 
@@ -64,6 +83,10 @@ func suggestURL(c *cli.Context, err error) error {
 // newSocketClient returns a client that connects through the socket in the data directory dir. It
 // fails if no node is running there.
 func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*client.Client, error) {
+	if err := rejectClusterDir(dir); err != nil {
+		return nil, err
+	}
+
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
 	conn, err := dial(ctx, "", "")
 	if err != nil {

@@ -105,6 +105,7 @@ a write is unknown.
 			&cli.BoolFlag{Name: "overwrite", Usage: "import: replace existing keys instead of skipping them"},
 		),
 		Action: func(c *cli.Context) error {
+			c.Context = warnIfUnreachable(c)
 			err := suggestURL(c, runKV(c, stdout))
 			switch {
 			case errors.Is(err, client.ErrConditionFailed):

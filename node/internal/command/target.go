@@ -75,8 +75,8 @@ func newAdminClient(c *cli.Context, p purpose) (*admin.Client, error) {
 		}
 		fmt.Fprintf(c.App.ErrWriter, "using --at %s\n", at)
 	}
-	if first := filepath.Join(at, "n1"); !isDataDir(at) && isDataDir(first) {
-		return nil, fmt.Errorf("%s contains a whole cluster; specify one node, such as --at %s", at, first)
+	if err := rejectClusterDir(at); err != nil {
+		return nil, err
 	}
 
 	var tlsConfig *tls.Config
@@ -91,6 +91,14 @@ func newAdminClient(c *cli.Context, p purpose) (*admin.Client, error) {
 	client := admin.NewClient(at, tlsConfig)
 	client.Token = os.Getenv("DENGINE_TOKEN")
 	return client, nil
+}
+
+// rejectClusterDir returns an error if at is dengine-up's data directory rather than a node's.
+func rejectClusterDir(at string) error {
+	if first := filepath.Join(at, "n1"); !isDataDir(at) && isDataDir(first) {
+		return fmt.Errorf("%s contains a whole cluster; specify one node, such as --at %s", at, first)
+	}
+	return nil
 }
 
 // findNode chooses a target when --at is not set and there is no node in the default data

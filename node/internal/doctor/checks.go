@@ -299,7 +299,8 @@ func (c cluster) checkMemberLists(out Check) Check {
 	if len(outdated) > 0 {
 		out.addFinding("the list of members is outdated: "+outdated.String(),
 			"Nodes rely on this list after they lose their data or are restored, so the cluster could come back with members missing.",
-			"Update cluster or initial_cluster on the nodes in parentheses, then restart them one at a time. Also check the balancers' backend setting.")
+			`If you use dengine-up, run "dengine-up restart all". `+
+				"Otherwise, update cluster or initial_cluster on the nodes in parentheses, then restart them one at a time. Also check the balancers' backend setting.")
 	}
 	return out
 }
