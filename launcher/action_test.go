@@ -142,7 +142,7 @@ func TestPausedProcessCanBeResumedOrStopped(t *testing.T) {
 		}
 		harness.Until(t, "the kernel has stopped the process", func() bool { return process.IsStopped(before.PID) })
 		c.wantRejected("pause", name, "already paused", "resume "+name)
-		c.wantRejected("start", name, "already running")
+		c.wantRejected("start", name, "is paused; resume it")
 
 		c.do("resume", name)
 		wantState(t, c.process(name), process.StateRunning)

@@ -32,7 +32,8 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 // require a cluster started with Config.Faults. If no name is given, add uses the lowest free name
 // and heal applies to every node. delay is the time that slow adds to each round trip. The down
 // action stops the whole cluster, and succeeds if it is not running. The start action also accepts
-// several names, or "all". Given "all", restart restarts the nodes one at a time.
+// several names, or "all". Given "all", restart restarts the nodes one at a time, and resume resumes
+// every paused process.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	message, err := cfg.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {
@@ -59,13 +60,17 @@ func (c Config) checkStopped() error {
 	}
 
 	for _, dir := range dirs {
-		pid, err := clusterdir.Holder(dir)
+		pid, locked, err := clusterdir.Holder(dir)
 		if err != nil {
 			return fmt.Errorf("cannot tell whether a cluster is running in %s: %w; run this command as the user who started it", dir, err)
 		}
 		if pid != "" {
 			return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
 				"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
+		}
+		if locked {
+			return fmt.Errorf("dengine-up is running in %s, but its control socket cannot be reached from here; "+
+				"stop the container where it was started, or run this command inside it", dir)
 		}
 	}
 	return nil

@@ -123,7 +123,7 @@ func (c Config) explain(ctx context.Context, err error) error {
 	case errors.Is(err, errMismatch):
 		err = fmt.Errorf("%s: %w; specify only one of them", c.selection(), err)
 	case errors.Is(err, control.ErrNotRunning):
-		err = fmt.Errorf("%w with %s; start one with: %s", err, c.selection(), c.commandLine(c.flags()))
+		err = fmt.Errorf("%w with %s; start one with: %s", err, c.selection(), c.startCommand())
 	default:
 		return err
 	}

@@ -65,6 +65,11 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		}
 	}()
 
+	if err := cfg.checkResume(dir.Path); err != nil {
+		return err
+	}
+	resumed := dir.HasRun()
+
 	options.Dir = dir.Path
 	options.ControlSocket = socket.Address()
 	p, added, err := prepare(ctx, cfg, options, dir, log)
@@ -90,6 +95,8 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		SkipGrace:    cfg.SkipGrace,
 		Command:      cfg.command(),
 		Emit:         emit,
+		Resumed:      resumed,
+		LastRun:      cfg.lastRun(),
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
 

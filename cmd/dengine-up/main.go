@@ -10,6 +10,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"strings"
 
 	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/program/settings"
@@ -35,7 +37,18 @@ func main() {
 	os.Exit(1)
 }
 
+// nodeCommands lists the dengine-node commands that users are likely to try on dengine-up.
+var nodeCommands = []string{"kv", "lock", "backup", "restore", "recover", "members", "transfer", "doctor", "token", "certs"}
+
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	// Check this first, or the error would be about the command's unknown flags.
+	for i := 1; i < len(args); i++ {
+		mayBeValue := strings.HasPrefix(args[i-1], "-") && !strings.Contains(args[i-1], "=")
+		if !mayBeValue && slices.Contains(nodeCommands, args[i]) {
+			return fmt.Errorf("%s is a dengine-node command; see dengine-node %[1]s --help", args[i])
+		}
+	}
+
 	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, sharedFlags...)
 }
 

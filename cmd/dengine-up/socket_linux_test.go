@@ -108,6 +108,18 @@ func TestDownFailsIfClusterIsUnreachable(t *testing.T) {
 	wantContains(t, "output of down", out, "dengine-up (pid "+pid+") is running")
 }
 
+func TestDownDoesNotSuggestKillingPIDFromAnotherNamespace(t *testing.T) {
+	t.Parallel()
+	if err := exec.Command("unshare", "--pid", "--fork", "true").Run(); err != nil {
+		harness.Skip(t, "cannot create a PID namespace:", err)
+	}
+	s := newSession(t)
+	s.up("--nodes 1 --data-dir data")
+
+	s.expect(1, "DENGINE_TEST_SOCKET_SUFFIX=-unused unshare --pid --fork dengine-up --data-dir data down",
+		"dengine-up is running in .*; stop the container")
+}
+
 // A cluster that was started under "unshare -r" uses root's socket directory.
 func TestDownFailsIfTemporaryClusterIsUnreachable(t *testing.T) {
 	t.Parallel()

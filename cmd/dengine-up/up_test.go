@@ -413,6 +413,8 @@ func TestInvalidCommandLinesAreRejected(t *testing.T) {
 		{[]string{"probe"}, "missing address"},
 		{[]string{"--bogus"}, "bogus"},
 		{[]string{"--nodes", "x"}, `invalid value "x" for flag -nodes`},
+		{[]string{"kv", "get", "x"}, "see dengine-node kv"},
+		{[]string{"backup", "--out", "file"}, "see dengine-node backup"},
 		{[]string{"explode"}, `unknown command "explode"`},
 		{[]string{"kill"}, "usage: kill NAME   (n1, n2, …, lb, leader"},
 		{[]string{"kill", "n1", "n2"}, "usage: kill NAME"},

@@ -159,6 +159,24 @@ func TestStartCommandAcceptsSeveralProcessNames(t *testing.T) {
 	s.expect(1, "dengine-up stop", "use the down command")
 }
 
+func TestPausedProcessesCanBeResumedTogether(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--nodes 1")
+	s.run(0, "dengine-up pause n1 && dengine-up pause lb")
+
+	s.expect(0, "dengine-up start all", `n1 is paused; resume it with: .* resume n1`)
+	s.expect(0, "dengine-up resume all", `n1 .* was resumed\nlb .* was resumed`)
+	s.expect(0, "dengine-up resume all", "no process is paused")
+}
+
+func TestKVCommandSuggestsNodeDirectory(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--nodes 1 --data-dir data")
+	s.expect(1, "dengine-node kv get x --at data", "such as --at data/n1")
+}
+
 func TestLogsCommandWorksAfterClusterStops(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,8 @@ var (
 // user.
 //
 // The target is a process name, "leader" or "follower". The start action and the network actions
-// also accept a comma-separated list, and start and restart accept "all". Any resulting events are
-// attributed to cause. delay is the latency that the slow action adds to each round trip.
+// also accept a comma-separated list, and start, restart and resume accept "all". Any resulting
+// events are attributed to cause. delay is the latency that the slow action adds to each round trip.
 func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
@@ -54,6 +55,9 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 	if action == "restart" && target == "all" {
 		return c.restartNodes(ctx, cause)
+	}
+	if action == "resume" && target == "all" {
+		return c.resumeAll(ctx, cause)
 	}
 
 	changesMembers := slices.Contains(memberActions, action)
@@ -117,7 +121,7 @@ func (c *Cluster) applyAction(ctx context.Context, cause, action string, ch *chi
 	case action == "replace":
 		return c.replaceNode(cause, ch)
 	case action == "start" && running:
-		return "", reject("running", "%s is already running (pid %d); restart it, or resume it if it is paused", ch.Name, run.PID)
+		return "", reject("running", "%s", c.describeRunning(ch, run))
 	case action == "start":
 		return c.startChild(ctx, ch, "started")
 	case action == "restart" && !running:
@@ -156,8 +160,8 @@ func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (strin
 	var messages []string
 	var errs []error
 	for _, ch := range children {
-		if _, err := ch.Running(); err == nil {
-			messages = append(messages, ch.Name+" is already running")
+		if run, err := ch.Running(); err == nil {
+			messages = append(messages, c.describeRunning(ch, run))
 			continue
 		}
 		message, err := c.RunAction(ctx, cause, "start", ch.Name, 0)
@@ -165,6 +169,29 @@ func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (strin
 		errs = append(errs, err)
 	}
 	return strings.Join(messages, "\n"), errors.Join(errs...)
+}
+
+// describeRunning explains why a process does not need to be started.
+func (c *Cluster) describeRunning(ch *child, run *process.Run) string {
+	if run.Paused() {
+		return fmt.Sprintf("%s is paused; resume it with: %s resume %[1]s", ch.Name, c.cfg.Command)
+	}
+	return ch.Name + " is already running"
+}
+
+// resumeAll resumes every paused process.
+func (c *Cluster) resumeAll(ctx context.Context, cause string) (string, error) {
+	_, children := c.snapshot()
+	var messages []string
+	var errs []error
+	for _, ch := range children {
+		if run, err := ch.Running(); err == nil && run.Paused() {
+			message, err := c.RunAction(ctx, cause, "resume", ch.Name, 0)
+			messages = append(messages, message)
+			errs = append(errs, err)
+		}
+	}
+	return cmp.Or(strings.Join(messages, "\n"), "no process is paused"), errors.Join(errs...)
 }
 
 // restartNodes restarts the nodes one at a time, and stops at the first failure. The balancer keeps

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/google/go-cmp/cmp"
 )
 
 func TestMonitorExplainsWhyClusterIsNotReady(t *testing.T) {
@@ -64,5 +65,38 @@ func TestMonitorExplainsWhyClusterIsNotReady(t *testing.T) {
 				t.Errorf("WhyNotReady = %q, want it to contain %q", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestStrandedNodes(t *testing.T) {
+	voters := func(names ...string) (members []healthcheck.Member) {
+		for _, name := range names {
+			members = append(members, healthcheck.Member{ID: name, Member: "old-" + name, Voter: true})
+		}
+		return members
+	}
+	intact := func(name string, members []healthcheck.Member) Node {
+		return Node{Name: name, Up: true, Report: healthcheck.Report{Cluster: "c", Member: "old-" + name, Members: members}}
+	}
+	empty := func(name, member string) Node {
+		return Node{Name: name, Up: true, Report: healthcheck.Report{Member: member}}
+	}
+	three := voters("n1", "n2", "n3")
+
+	for name, tt := range map[string]struct {
+		nodes []Node
+		want  []string
+	}{
+		"two of three lost":  {[]Node{intact("n1", three), empty("n2", "x"), empty("n3", "y")}, []string{"n1"}},
+		"one of two lost":    {[]Node{intact("n1", three[:2]), empty("n2", "x")}, []string{"n1"}},
+		"one of three lost":  {nodes: []Node{intact("n1", three), intact("n2", three), empty("n3", "y")}},
+		"bootstrapping":      {nodes: []Node{intact("n1", three), empty("n2", "old-n2"), empty("n3", "old-n3")}},
+		"recovered":          {nodes: []Node{intact("n1", three[:1]), empty("n2", "x"), empty("n3", "y")}},
+		"outdated survivor":  {nodes: []Node{intact("n1", three[:2]), empty("n2", "x"), intact("n3", three)}},
+		"one not responding": {nodes: []Node{intact("n1", three[:2]), empty("n2", "x"), {Name: "n3"}}},
+	} {
+		if diff := cmp.Diff(tt.want, StrandedNodes(tt.nodes)); diff != "" {
+			t.Errorf("%s: StrandedNodes (-want +got):\n%s", name, diff)
+		}
 	}
 }

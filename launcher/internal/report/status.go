@@ -65,7 +65,8 @@ type Status struct {
 	At        time.Time `json:"at"`    // when the status was collected
 	Ready     bool      `json:"ready"` // startup has completed
 	Dir       string    `json:"dir"`
-	Temporary bool      `json:"temporary"` // Dir will be deleted on exit
+	Temporary bool      `json:"temporary"`         // Dir will be deleted on exit
+	Resumed   bool      `json:"resumed,omitempty"` // the cluster existed before this run
 
 	// Certs is the directory containing the ca.crt that clients should trust. It is empty if TLS is
 	// disabled.

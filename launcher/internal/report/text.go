@@ -82,11 +82,15 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	}
 	_ = table.Flush()
 
+	origin := "new"
+	if s.Resumed {
+		origin = "resumed"
+	}
 	retention := "kept"
 	if s.Temporary {
 		retention = "temporary, removed on exit"
 	}
-	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, retention)
+	fmt.Fprintf(b, "\nData and logs: %s (%s cluster; %s)\n\n", s.Dir, origin, retention)
 	if env := clientEnv(s); env != "" {
 		fmt.Fprintf(b, "For dengine-node kv and the client libraries:\n  export %s\n\n", env)
 	}
@@ -214,6 +218,10 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 		if n.Notice != "" {
 			fmt.Fprintf(&b, "%s: %s\n", n.Name, n.Notice)
 		}
+	}
+
+	if lb := s.Balancer; lb != nil && lb.Page != "" {
+		fmt.Fprintf(&b, "live page: %s\n", lb.Page)
 	}
 
 	_, err := b.WriteTo(w)

@@ -1,0 +1,85 @@
+package main_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+const startKept = "dengine-up --detach --data-dir data"
+
+func TestRestartRefusesToDropOptionsSilently(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ env, flags, want string }{
+		"command":     {flags: "--node-cmd dengine-node", want: "--node-cmd dengine-node"},
+		"TLS":         {flags: "--tls", want: "--tls"},
+		"tokens":      {flags: "--node-arg=--tokens --node-arg=tokens", want: "--node-arg=--tokens=tokens"},
+		"config file": {flags: "--node-arg=--config=node.toml", want: "--node-arg=--config=node.toml"},
+		"environment": {env: "DENGINE_UP_TLS=true DENGINE_TOKENS=tokens", want: "--tls --node-arg=--tokens=tokens"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSession(t)
+			s.run(0, "dengine-node token shop read: write: >tokens && touch node.toml")
+			const down = " && dengine-up down"
+			first := fmt.Sprintf("%s %s --nodes 1 --port-offset %d %s", tt.env, startKept, harness.LauncherOffset(t), tt.flags)
+			s.expect(0, first+down, "new cluster")
+
+			s.expect(1, "dengine-up --data-dir data status", "start one with: .* "+tt.want)
+			resume := s.expect(1, startKept, `\n  (`+startKept+" "+tt.want+`)\n`)
+			s.expect(0, resume+down, "resumed cluster")
+
+			drop := s.expect(1, startKept, `on purpose, add:(.*)`)
+			s.run(0, startKept+drop+down)
+			s.run(0, startKept)
+		})
+	}
+}
+
+func TestSavedOptionsSurviveNewMembersAndFailedStarts(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--nodes 1 --data-dir data --node-cmd dengine-node")
+	s.run(0, "dengine-up add && dengine-up down")
+
+	s.run(1, startKept+" --node-cmd mistyped")
+	s.expect(1, startKept, "--node-cmd dengine-node\n")
+}
+
+func TestSecretsInNodeCommandAreNotSaved(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--nodes 1 --data-dir data --node-cmd 'KEY=hunter2 dengine-node --allowed-hosts hunter2'")
+	s.run(0, "dengine-up down")
+
+	s.run(1, "grep hunter2 data/dengine-up.json")
+	s.expect(1, startKept, "--node-cmd '… dengine-node --allowed-hosts …'\nFill in")
+}
+
+func TestDirectoryWithoutSavedOptionsStarts(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	offset := s.up("--nodes 1 --data-dir data")
+	s.run(0, "dengine-up down")
+
+	s.run(0, fmt.Sprintf(`echo '{"names":["n1"],"port_offset":%d}' >data/dengine-up.json`, offset))
+	s.expect(0, startKept, "resumed cluster")
+}
+
+func TestLostMajoritySuggestsRecover(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--data-dir data")
+	s.run(0, "dengine-up down && rm -r data/n1 data/n3")
+
+	command := s.expect(1, startKept, `dengine-node recover --data-dir \S+/n2`)
+	s.run(0, command+" --yes")
+	s.expect(0, startKept, "3 nodes are ready")
+}
+
+func TestStartupTimeoutPointsToKeptLogs(t *testing.T) {
+	t.Parallel()
+	command := fmt.Sprint(startKept, " --node-cmd 'sleep 1h' --wait 10ms --port-offset ", harness.LauncherOffset(t))
+	newSession(t).expect(1, command, `the logs are in \S+/data/logs`)
+}
