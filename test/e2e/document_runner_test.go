@@ -220,7 +220,7 @@ func (d *document) runCommand(host, command string, want []string) {
 	case words[0] == "apt":
 		d.hosts.apt(host, command)
 
-	case foregroundRE.MatchString(command):
+	case foregroundRE.MatchString(command) && !slices.Contains(words, "--detach"):
 		up := d.startLauncher(host, strings.Fields(foregroundRE.FindStringSubmatch(d.remapPorts(command))[1])...)
 		harness.Eventually(d.t, command, func() error { return d.matchOutput(up.Log(), want) })
 

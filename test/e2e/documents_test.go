@@ -1,7 +1,10 @@
 package e2e
 
 import (
+	"fmt"
 	"io/fs"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -46,10 +49,53 @@ func TestTroubleshootingGuideQuotesRealMessages(t *testing.T) {
 	}
 }
 
-// TestREADME runs all the commands in README.md, followed by its Python example.
+// TestREADME runs the commands in README.md and its Python example.
 func TestREADME(t *testing.T) {
 	t.Parallel()
+	t.Run("local cluster", testREADMECluster)
+	t.Run("balancer with nodes", testREADMEBalancer)
+	t.Run("balancer with other servers", testREADMEOtherServers)
+}
+
+// balancerSectionRE matches the part of the README that needs the first cluster to be stopped.
+var balancerSectionRE = regexp.MustCompile(`(?s)## Run the balancer\n.*?\n## `)
+
+func testREADMEBalancer(t *testing.T) {
+	t.Parallel()
 	doc := openDocument(t, "README.md")
+	t.Cleanup(func() { _ = doc.shell("", "dengine-up down").Run() })
+
+	// Each command runs in its own shell, where $! is not set.
+	section := balancerSectionRE.FindString(doc.text)
+	doc.text = strings.Replace(section, "$ kill $! &&", "$ curl localhost:8080/kv/colour\nred\n$ kill %1\n$", 1)
+	doc.run()
+	if len(doc.jobs) != 1 {
+		t.Errorf("the section started %d background jobs, want just the balancer", len(doc.jobs))
+	}
+}
+
+func testREADMEOtherServers(t *testing.T) {
+	t.Parallel()
+	doc := openDocument(t, "README.md")
+	command := regexp.MustCompile("bin/dengine-lb --primary-path[^`]*").FindString(doc.text)
+	for port, status := range map[string]int{"3001": 200, "4001": 503, "3002": 200, "4002": 200} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(status)
+			fmt.Fprint(w, "served by ", port)
+		}))
+		t.Cleanup(server.Close)
+		command = regexp.MustCompile(`127\.0\.0\.1:`+port+`\b`).ReplaceAllString(command, server.Listener.Addr().String())
+	}
+
+	doc.startJob("", command)
+	doc.runCommand("", "curl localhost:8088/readyz", []string{`{"ready":true}`})
+	doc.runCommand("", "curl -X POST localhost:8080/", []string{"served by 3002"})
+}
+
+func testREADMECluster(t *testing.T) {
+	t.Parallel()
+	doc := openDocument(t, "README.md")
+	doc.text = balancerSectionRE.ReplaceAllString(doc.text, "## ")
 	doc.run()
 
 	if _, err := harness.LookPath("python3"); err != nil {
@@ -79,7 +125,14 @@ func TestTutorialCommandsWork(t *testing.T) {
 	}
 	// Use long timeouts so that the leader only changes when the tutorial expects it to.
 	doc.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"}
+	doc.runCommand("", "mkdir -p data/n1", nil) // where the README keeps its data
 	doc.run()
+
+	for _, job := range doc.jobs {
+		job.Kill()
+	}
+	doc.runCommand("", regexp.MustCompile(`(?m)^rm .*`).FindString(doc.text), nil)
+	doc.runCommand("", "rmdir data/n1 # fails if the tutorial used or deleted it", nil)
 }
 
 func TestBalancerGuideHasWorkingCommands(t *testing.T) {

@@ -62,8 +62,8 @@ func TestSampleConfigsAreConsistent(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("n%d.toml: the node's ID or addresses differ from its initial_cluster entry (-entry +node):\n%s", i+1, diff)
 		}
-		if f.DataDir != "data/"+f.ID {
-			t.Errorf("n%d.toml: data_dir = %q, want data/%s", i+1, f.DataDir, f.ID)
+		if f.DataDir != "tutorial-data/"+f.ID {
+			t.Errorf("n%d.toml: data_dir = %q, want tutorial-data/%s", i+1, f.DataDir, f.ID)
 		}
 	}
 }

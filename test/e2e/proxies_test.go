@@ -169,7 +169,7 @@ func TestSampleConfigsProduceWorkingCluster(t *testing.T) {
 
 	for _, p := range c.Nodes {
 		waitForResponse(c, http.MethodGet, "http://"+p.HTTP+"/kv/username", "", http.StatusOK, `{"value":"alice"}`)
-		if _, err := os.Stat(filepath.Join(dir, "data", p.Name)); err != nil {
+		if _, err := os.Stat(filepath.Join(dir, "tutorial-data", p.Name)); err != nil {
 			t.Errorf("%s did not create its configured data directory: %v", p.Name, err)
 		}
 	}
