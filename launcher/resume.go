@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 
@@ -15,10 +16,11 @@ import (
 const redacted = "…"
 
 var (
-	wordPattern = regexp.MustCompile(`\S+`)
+	// wordPattern matches a word of a shell command. It splits --flag=value after the equals sign.
+	wordPattern = regexp.MustCompile(`--[a-z-]+=|\S+`)
 
 	// syntaxPattern matches flag names, relative paths, variables, placeholders and common verbs.
-	syntaxPattern = regexp.MustCompile(`^(--[a-z-]+|\./[\w./-]+|\$[A-Z_]+|\{[a-z]+\}|&&|cd|exec|run|start)$`)
+	syntaxPattern = regexp.MustCompile(`^(-[a-z]|--[a-z-]+=?|\./[\w./-]+|"?\$[A-Z_]+"?|\{[a-z]+\}|&&|cd|exec|run|start)$`)
 )
 
 // lastRun returns the record of this run that the next one is checked against.
@@ -32,10 +34,16 @@ func (c Config) lastRun() clusterdir.LastRun {
 
 // redact hides every word of a shell command that is not a file, a program or plain syntax.
 func redact(command string) string {
+	var previous string
 	return wordPattern.ReplaceAllStringFunc(command, func(word string) string {
+		// A password can happen to be the name of a file or program, as in --password postgres.
+		isBareValue := strings.HasPrefix(previous, "-") && !strings.ContainsAny(word, "./")
+		previous = word
+
 		_, fileErr := os.Stat(word)
 		_, programErr := exec.LookPath(word)
-		if fileErr == nil || programErr == nil || syntaxPattern.MatchString(word) {
+		exists := fileErr == nil || programErr == nil
+		if syntaxPattern.MatchString(word) || (exists && !isBareValue) {
 			return word
 		}
 		return redacted
@@ -77,19 +85,35 @@ func (c Config) checkResume(dir string) error {
 		return nil
 	}
 
-	command := c.commandWithout() + " " + plan.QuoteShell(restore...)
+	return fmt.Errorf("the cluster in %s was last started with options that are now missing; resume it with:\n  %s\n"+
+		"To drop those options on purpose, add: %s", dir, c.resumeCommand(last, restore), plan.QuoteShell(drop...))
+}
+
+// resumeCommand returns the user's shell command with the restore flags added.
+func (c Config) resumeCommand(last clusterdir.LastRun, restore []string) string {
+	command := c.commandWithout()
+	if workDir, _ := os.Getwd(); workDir != last.WorkDir { // the saved options may contain relative paths
+		if strings.Contains(c.Program, "/") {
+			c.Program, _ = filepath.Abs(c.Program)
+		}
+		dataDir, _ := filepath.Abs(c.DataDir)
+		command = fmt.Sprintf("cd %s && %s --data-dir %s",
+			plan.QuoteShell(last.WorkDir), c.commandWithout("data-dir"), plan.QuoteShell(dataDir))
+	}
+
+	command += " " + plan.QuoteShell(restore...)
 	if strings.Contains(command, redacted) {
 		command += "\nFill in each " + redacted + " first; those words were not saved because they could be secrets."
 	}
-	return fmt.Errorf("the cluster in %s was last started from %s with options that are now missing; resume it with:\n  %s\n"+
-		"To drop those options on purpose, add: %s", dir, last.WorkDir, command, plan.QuoteShell(drop...))
+	return command
 }
 
 // startCommand returns a shell command that starts the selected cluster.
 func (c Config) startCommand() string {
-	if c.DataDir == "" {
-		return c.commandLine(c.flags())
+	c.Args = c.flags()
+	last := clusterdir.ReadLastRun(c.DataDir)
+	if restore, _ := c.omittedFlags(last); c.DataDir != "" && len(restore) > 0 {
+		return c.resumeCommand(last, restore)
 	}
-	restore, _ := c.omittedFlags(clusterdir.ReadLastRun(c.DataDir))
-	return c.commandLine(append(c.flags(), restore...))
+	return c.commandLine(c.Args)
 }

@@ -50,11 +50,22 @@ func TestSavedOptionsSurviveNewMembersAndFailedStarts(t *testing.T) {
 func TestSecretsInNodeCommandAreNotSaved(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
-	s.up("--nodes 1 --data-dir data --node-cmd 'KEY=hunter2 dengine-node --allowed-hosts hunter2'")
+	s.up("--nodes 1 --data-dir data --node-cmd 'KEY=hunter2 dengine-node --allowed-hosts=hunter2 --allowed-hosts sleep'")
 	s.run(0, "dengine-up down")
 
 	s.run(1, "grep hunter2 data/dengine-up.json")
-	s.expect(1, startKept, "--node-cmd '… dengine-node --allowed-hosts …'\nFill in")
+	s.expect(1, startKept, "--node-cmd '… dengine-node --allowed-hosts=… --allowed-hosts …'\nFill in")
+}
+
+func TestResumeCommandWorksFromAnotherDirectory(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "mkdir elsewhere && touch node.toml")
+	s.up("--nodes 1 --data-dir data --node-arg=--config=node.toml")
+	s.run(0, "dengine-up down")
+
+	resume := s.expect(1, "cd elsewhere && dengine-up --detach --data-dir ../data", `\n  (.*)\n`)
+	s.expect(0, "cd elsewhere && "+resume, "resumed cluster")
 }
 
 func TestDirectoryWithoutSavedOptionsStarts(t *testing.T) {

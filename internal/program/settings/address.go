@@ -60,7 +60,7 @@ func ParseEndpoint(s string, parse func(string) (string, error), known ...string
 	for part := range strings.SplitSeq(s, ",") {
 		k, v, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok {
-			return nil, fmt.Errorf("%q: want key=value, as in http=HOST:PORT,health=HOST:PORT", part)
+			return nil, fmt.Errorf("%q: want key=value, as in id=NAME,http=HOST:PORT,health=HOST:PORT", part)
 		}
 		if !slices.Contains(known, k) {
 			return nil, fmt.Errorf("unknown key %q: want %s", k, strings.Join(known, ", "))
