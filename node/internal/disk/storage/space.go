@@ -43,15 +43,19 @@ func (s *Store) HasSpaceFor(entries []*raft.Log) bool {
 		total += uint64(entryBytes(entry))
 		largest = max(largest, uint64(entryBytes(entry)))
 	}
-	spare := 2 * s.cfg.MaxEntryBytes // enough to restart
-	return disk.Free(s.cfg.Dir.Path) >= total+raftlog.ReserveBytes(largest)+spare
+	return disk.Free(s.cfg.Dir.Path) >= total+raftlog.ReserveBytes(largest)+s.minFree()
 }
+
+// minFree returns the number of bytes that the log always leaves free, so that the node can still
+// compact it and restart.
+func (s *Store) minFree() uint64 { return 2 * s.cfg.MaxEntryBytes }
 
 // CheckSnapshotSpace returns an error if a snapshot of the given size in bytes would not fit. The
 // Store then frees what it can for the next attempt.
 func (s *Store) CheckSnapshotSpace(size int64) error {
 	err := s.Snapshots.requireSpace(size)
 	if err != nil {
+		s.cfg.Logger.Error("cannot accept the leader's snapshot", "error", err)
 		s.checkForSnapshot()
 	}
 	return err
