@@ -125,7 +125,7 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	walk(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.BasicLit:
-			if s := stringValue(n); pathRE.MatchString(s) {
+			if s := stringValue(n); pathRE.MatchString(s) && !strings.HasPrefix(s, "/proc/") {
 				paths[s] = true
 			} else if m := errorJSONRE.FindStringSubmatch(s); m != nil {
 				codes[m[1]] = true

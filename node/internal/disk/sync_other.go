@@ -19,9 +19,6 @@ func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
 // DropCache is a no-op on this platform.
 func DropCache(*os.File, int64, int64) error { return nil }
 
-// EnableReadahead is a no-op on this platform.
-func EnableReadahead(string) {}
-
 // IsUnshared always returns false, since this platform has no way to check whether a file is open
 // elsewhere.
 func IsUnshared(*os.File) bool { return false }
