@@ -59,7 +59,8 @@ func newSingleNode(t *testing.T) singleNode {
 	}}
 }
 
-// start runs the node for the rest of the test and waits for its sockets.
+// start runs the node for the rest of the test and waits for its sockets. The test must not be
+// parallel, because package cli modifies its global help flag while it parses arguments.
 func (n singleNode) start(t *testing.T, extraFlags ...string) {
 	t.Helper()
 	args := append([]string{"dengine-node"}, n.flags...)
@@ -82,7 +83,6 @@ func (n singleNode) start(t *testing.T, extraFlags ...string) {
 }
 
 func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
-	t.Parallel()
 	original := newSingleNode(t)
 	original.start(t)
 	mustPipeThrough(t, "", "kv", "put", "--at", original.dir, "--ttl", "1h", "colour", "blue")
@@ -138,7 +138,6 @@ func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 }
 
 func TestDoctorCommandTreatsDashAsStdinOrStdout(t *testing.T) {
-	t.Parallel()
 	n := newSingleNode(t)
 	n.start(t)
 	mustPipeThrough(t, "", "kv", "put", "--at", n.dir, "colour", "blue") // waits for the election
