@@ -22,7 +22,9 @@ var balancerHeaders = []string{protocol.HeaderSession, protocol.HeaderSequence, 
 // row. Since there is no fault, this also shows that the rows themselves are sound.
 func TestEveryPartOfTheAPIHasARow(t *testing.T) {
 	t.Parallel()
-	tr := newTrial(t, fault{name: "no fault"}, harness.Options{Nodes: 1}, false)
+	// With the race detector, an append can take seconds. The node would treat that as a disk fault.
+	options := harness.Options{Nodes: 1, NodeArgs: []string{"--disk-timeout", "1m"}}
+	tr := newTrial(t, fault{name: "no fault"}, options, false)
 	paths := apiPaths(t)
 
 	var sent sync.Map
