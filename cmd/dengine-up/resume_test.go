@@ -84,7 +84,7 @@ func TestLostMajoritySuggestsRecover(t *testing.T) {
 	s.up("--data-dir data")
 	s.run(0, "dengine-up down && rm -r data/n1 data/n3")
 
-	command := s.expect(1, startKept, `dengine-node recover --data-dir \S+/n2`)
+	command := s.expect(1, startKept, `dengine-node recover --data-dir \S+/n2 --raft-listen \S+`)
 	s.run(0, command+" --yes")
 	s.expect(0, startKept, "3 nodes are ready")
 }
