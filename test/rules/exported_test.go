@@ -53,7 +53,12 @@ func TestGoDocLinksResolve(t *testing.T) {
 			continue
 		}
 
-		out, err := exec.Command("go", "doc", "-all", p.ImportPath).Output()
+		// go doc looks up every module in the dependency graph, even those that "go mod download" skips.
+		// It can do without them if it runs in the package's directory.
+		cmd := exec.Command("go", "doc", "-all")
+		cmd.Dir = p.Dir
+		cmd.Env = append(cmd.Environ(), "GOPROXY=off")
+		out, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("go doc %s: %v", p.ImportPath, err)
 		}
