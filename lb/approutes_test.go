@@ -1,9 +1,11 @@
 package lb_test
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
@@ -163,6 +165,7 @@ func TestDeclinedWriteInDoubtIsResentOnceItsNumberIsWithdrawn(t *testing.T) {
 		return hangUp(ctx)
 	}})
 
+	var steppedDown atomic.Bool
 	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
 		sequence := ctx.Request.Header.Peek("Dengine-Sequence")
 		withdraws := len(ctx.Request.Header.Peek("Dengine-Withdraw")) > 0
@@ -170,7 +173,8 @@ func TestDeclinedWriteInDoubtIsResentOnceItsNumberIsWithdrawn(t *testing.T) {
 		case len(sequence) == 0:
 			return false
 		case withdraws && dc.nodes[1].Report().Primary:
-			dc.elect(dc.nodes[2], 4)
+			dc.nodes[1].becomeFollower(3)
+			steppedDown.Store(true)
 			writeError(ctx, 504, "outcome_unknown", "unknown")
 			return true
 		case withdraws:
@@ -182,11 +186,48 @@ func TestDeclinedWriteInDoubtIsResentOnceItsNumberIsWithdrawn(t *testing.T) {
 	dc.setFault(dc.nodes[1], decline)
 	dc.setFault(dc.nodes[2], decline)
 
-	wantStatus(t, do(t, client(t), "POST", bal.url("/plain"), "x"), 200)
+	// Elect n3 only after n2's response has arrived. Otherwise the balancer would abort the withdrawal,
+	// and a request that has been lost on two nodes is not sent to a third.
+	write := doAsync(client(t), "POST", bal.url("/plain"), "x")
+	eventually(t, "n2 to step down", steppedDown.Load)
+	bal.waitForView(t, 3, "")
+	eventually(t, "the write to wait", func() bool { return bal.Status().Held.Now == 1 })
+	dc.elect(dc.nodes[2], 4)
+
+	wantStatus(t, await(t, write), 200)
 	dc.withLock(func() {
 		wantEqual(t, "executions", dc.executed["/plain"], 1)
 		wantEqual(t, "attempts without a sequence number", dc.unnumbered["/plain"], 1)
 	})
+}
+
+// A former leader may be about to close its connections, and a write without a sequence number could
+// not be replayed if it did.
+func TestDeclinedWriteIsNotResentToFormerLeader(t *testing.T) {
+	t.Parallel()
+	dc, bal := startWithRoutes(t)
+	former := dc.nodes[0]
+	noticed, notice := context.WithCancel(t.Context())
+	defer notice()
+	dc.setFault(former, fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		former.setHandler(func(ctx *fasthttp.RequestCtx) { hangUp(ctx) })
+		former.becomeFollower(2)
+		<-noticed.Done()
+		writeError(ctx, 421, "not_once", "not-applied")
+		return true
+	}})
+
+	write := doAsync(client(t), "POST", bal.url("/plain"), "x")
+	bal.waitForView(t, 3, "")
+	notice()
+	eventually(t, "the write to wait or finish", func() bool {
+		status := bal.Status()
+		return status.Held.Now == 1 || status.Requests.Writes == 1
+	})
+	dc.elect(dc.nodes[1], 3)
+
+	wantStatus(t, await(t, write), 200)
+	dc.checkExecutedOnce(t, "/plain", 2)
 }
 
 // A write whose sequence number was declined must not be resent after the client disconnects,

@@ -51,7 +51,8 @@ func (x *exchange) tryBackends() bool {
 				x.failWait(waitClientGone)
 				return false
 			}
-			continue // on the same backend
+			backend = x.pickBackend(x.view()) // the node may have begun to shut down in the meantime
+			continue
 		}
 
 		verdict := x.decide(result)

@@ -62,7 +62,6 @@ func (x *exchange) recordDecline(result retry.Attempt) (canResend bool) {
 
 	dedup.declined = true
 	dedup.inDoubt = dedup.inDoubt && !result.Decided
-	dedup.enabled = dedup.inDoubt
 	return true
 }
 
