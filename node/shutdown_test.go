@@ -1,9 +1,12 @@
 package node_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -145,5 +148,35 @@ func TestShutdownWaitsOnlyForRunningRequests(t *testing.T) {
 	_ = n.Close()
 	if took := time.Since(start); took >= shutdownLimit {
 		t.Errorf("Close took %v, want less than %v", took, shutdownLimit)
+	}
+}
+
+// A request may be in transit on any connection, however long it has been idle.
+func TestShutdownKeepsIdleConnectionsOpenBriefly(t *testing.T) {
+	t.Parallel()
+	const grace = 100 * time.Millisecond
+	n, url := startNode(t, node.Config{}, func(*node.Node) {})
+	conn, err := net.Dial("tcp", strings.TrimPrefix(url, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	readFor := func(timeout time.Duration) error {
+		_ = conn.SetReadDeadline(time.Now().Add(timeout))
+		_, err := conn.Read(make([]byte, 1))
+		return err
+	}
+	if err := readFor(2 * grace); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatalf("read before the shutdown: got %v, want a timeout", err)
+	}
+
+	start := time.Now()
+	go n.Close() // startNode's cleanup waits for it
+	if err := readFor(time.Minute); !errors.Is(err, io.EOF) {
+		t.Fatalf("read during the shutdown: got %v, want EOF", err)
+	}
+	if took := time.Since(start); took < grace {
+		t.Errorf("the connection was closed after %v, want at least %v", took, grace)
 	}
 }

@@ -143,8 +143,13 @@ func (c *Conn) startRequest() {
 // closeIfIdle shuts down the read side if the connection has been idle for Config.IdleGrace. A
 // request that has just arrived is still served. It is safe to call from any goroutine.
 func (c *Conn) closeIfIdle() {
-	since := time.Duration(c.idleSince.Load())
-	if since != 0 && time.Since(processStart)-since > c.server.config.IdleGrace {
+	idleSince := c.idleSince.Load()
+	if idleSince == 0 {
+		return
+	}
+
+	graceStart := time.Duration(max(idleSince, c.server.graceStart.Load()))
+	if time.Since(processStart)-graceStart > c.server.config.IdleGrace {
 		_ = c.socket.CloseRead() // fails if already closed
 	}
 }

@@ -42,8 +42,8 @@ type Config struct {
 	// WantsBody decides whether to send "100 Continue". If it returns false, it must fill in the
 	// response. If nil, all bodies are accepted.
 	WantsBody func(*Exchange) bool
-	// IdleGrace is how long Shutdown waits for one more request on each idle connection. Answering
-	// it with "Connection: close" avoids closing the connection just as the client sends a request.
+	// IdleGrace is how long a connection must have been idle before Shutdown closes it. Answering one
+	// more request with "Connection: close" avoids closing it just as the client sends a request.
 	IdleGrace time.Duration
 }
 
@@ -62,6 +62,7 @@ type Server struct {
 	accepting   sync.Mutex                // held while Serve is running
 	acceptUntil atomic.Pointer[time.Time] // set by ClosePort
 	draining    atomic.Bool
+	graceStart  atomic.Int64 // nanoseconds since processStart; see RestartIdleGrace
 
 	plain    atomic.Uint64 // see Stats
 	refused  atomic.Uint64
@@ -212,6 +213,11 @@ func (s *Server) IsDraining() bool { return s.draining.Load() }
 
 // IsClosing reports whether ClosePort, Shutdown or Close was called.
 func (s *Server) IsClosing() bool { return s.acceptUntil.Load() != nil }
+
+// RestartIdleGrace gives every idle connection a full Config.IdleGrace from now, however long it has
+// been idle. Calling it before Shutdown protects requests in transit on rarely used connections, but
+// makes Shutdown take that much longer.
+func (s *Server) RestartIdleGrace() { s.graceStart.Store(int64(time.Since(processStart))) }
 
 // Shutdown closes the listener and waits until all connections other than tunnels have closed or
 // ctx is done. We don't use fasthttp's Shutdown because it closes idle connections immediately,

@@ -309,6 +309,9 @@ func (s *Server) close() error {
 	}
 
 	if s.apiServer != nil {
+		// A balancer may just have sent a write on a connection that had been idle for a long time.
+		s.apiServer.RestartIdleGrace()
+
 		// Don't wait for the same requests twice, but let cancelled handlers respond.
 		await(s.apiServer.Shutdown, max(timeout-waited, failedCloseTimeout))
 	}
