@@ -69,8 +69,11 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		progress(n.Name + " led and was killed")
 	}
 
-	for name, l := range loads {
+	// The nodes can be compared only once all writes have stopped.
+	for _, l := range loads {
 		l.StopClients()
+	}
+	for name, l := range loads {
 		t, violations := l.Total(), failover.CheckNodes(l, c)
 		if t.Errors+t.Stale+len(violations) > 0 {
 			return fmt.Errorf("%s balancer: %d requests failed %v, %d reads were stale, wrong keys: %+v",
