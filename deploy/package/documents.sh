@@ -11,7 +11,10 @@ cd "$(dirname "$0")/../.."
 copy() {
 	local path=$1 target
 	if [ -d "$path" ]; then
-		for target in "$path"/*; do copy "$target"; done
+		for target in "$path"/*; do
+			# Ignored files, such as local chaos results, would make the package irreproducible.
+			git check-ignore -q "$target" 2>/dev/null || copy "$target"
+		done
 		return
 	fi
 	[ ! -e "$destination/$path" ] || return 0
