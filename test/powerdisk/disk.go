@@ -75,7 +75,7 @@ func mount(t harness.T) (*Disk, error) {
 	d.SetFree(Size)
 
 	cacheTimeout := time.Hour // safe because only Cut modifies files behind the kernel's back
-	server, err := fs.Mount(d.path, d.root, &fs.Options{
+	server, err := serve(d.path, d.root, &fs.Options{
 		EntryTimeout: &cacheTimeout,
 		AttrTimeout:  &cacheTimeout,
 		UID:          uint32(os.Getuid()),
@@ -104,6 +104,22 @@ func mount(t harness.T) (*Disk, error) {
 		}
 	})
 	return d, nil
+}
+
+// serve is like fs.Mount, but is safe to call while other goroutines are starting processes.
+func serve(path string, root *node, options *fs.Options) (*fuse.Server, error) {
+	server, err := fuse.NewServer(fs.NewNodeFS(root, options), path, &options.MountOptions)
+	if err != nil {
+		return nil, err
+	}
+	go server.Serve()
+
+	// WaitMount briefly opens a file on the disk, without openFlags. A child that inherited it and
+	// closed it before exec would wait for us to flush it. If the garbage collector is waiting for
+	// that fork, the whole process hangs, including the test timeout. See "Deadlocks" in package fs.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	return server, server.WaitMount()
 }
 
 // Path returns the mount point.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
@@ -105,5 +106,33 @@ func TestFailedSyncLeavesWriteInPageCache(t *testing.T) {
 		"dd if=a iflag=nocache count=0 status=none; cat a")
 	if want := "failed\n2\n1\n"; got != want {
 		t.Errorf("script printed %q, want %q (a failed sync, the cached value, then the value on disk)", got, want)
+	}
+}
+
+// A child that inherits a file on the disk can deadlock the process that serves it.
+func TestMountingDoesNotLeakFilesToChildProcesses(t *testing.T) {
+	t.Parallel()
+	powerdisk.SkipWithoutFUSE(t)
+
+	var children sync.WaitGroup
+	t.Cleanup(children.Wait)
+	for range 3 {
+		children.Go(func() {
+			for t.Context().Err() == nil {
+				files, err := exec.Command("ls", "-l", "/dev/fd/").Output()
+				if err != nil {
+					t.Errorf("list a child's open files: %v", err)
+					return
+				}
+				if bytes.Contains(files, []byte(t.Name())) { // part of each mount point's path
+					t.Errorf("a child inherited a file on a disk:\n%s", files)
+					return
+				}
+			}
+		})
+	}
+
+	for range 200 {
+		t.Run("mount", func(t *testing.T) { powerdisk.New(t) })
 	}
 }
