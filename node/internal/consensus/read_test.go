@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
@@ -26,7 +27,7 @@ func TestDelayedResponsesDoNotConfirmLeadership(t *testing.T) {
 				return
 			}
 
-			const tries = 5 // another response may reach the old leader first
+			const tries = 5 // on a busy machine, the old leader may step down first
 			for range tries {
 				if got := readOnDeposedLeader(t, true); got.Value == "old" {
 					return
@@ -49,6 +50,7 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 	}
 	relays := c.addRelays()
 	c.startBehindRelays(relays)
+	c.Settle() // or makeLeader would compete with the first election
 
 	const a, b, other = 0, 1, 2
 	c.makeLeader(a)
@@ -57,18 +59,21 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 		t.Fatalf(`initial read = %+v, want "old"`, got)
 	}
 
-	release := relays.Sever(responseLink(a, b))
+	c.WaitForSameState() // b cannot win with a shorter log
+	responses := responseLink(a, b)
+	release := relays.Sever(responses)
 	defer relays.Heal()
 
-	// Wait until responses to both an append and a heartbeat are being held. A later response would
-	// reveal the new leader and could arrive first.
+	// Wait until responses to both an append and a heartbeat are being held.
 	harness.Eventually(t, "delayed responses on both connections", func() error {
-		if n := relays.Held(responseLink(a, b)); n < 2 {
+		if n := relays.Held(responses); n < 2 {
 			return fmt.Errorf("only %d connections have a delayed response", n)
 		}
 		return nil
 	})
 
+	// Block further requests to b, because a later response would reveal the new leader.
+	relays.Sever(relay.Link{From: responses.To, To: responses.From})
 	relays.drop(a, other)
 	relays.drop(b, a)
 	relays.drop(other, a)
@@ -78,14 +83,19 @@ func readOnDeposedLeader(t *testing.T, injectBug bool) clustertest.Result {
 	if injectBug {
 		called := c.Nodes[a].Group.UseVerifyLeader()
 		read := c.GetAsync(a, "k", clustertest.Linearizable)
-		<-called
+		select {
+		case <-called:
+		case result := <-read: // a has already stepped down
+			return result
+		}
 		release()
 		return <-read
 	}
 
+	rounds := c.Nodes[a].Group.ReadRounds()
 	read := c.GetAsync(a, "k", clustertest.Linearizable)
 	harness.Eventually(t, "the read round to start", func() error {
-		if c.Nodes[a].Group.ReadRounds() < 2 {
+		if c.Nodes[a].Group.ReadRounds() == rounds {
 			return errors.New("no new round")
 		}
 		return nil
