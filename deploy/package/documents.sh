@@ -13,7 +13,8 @@ copy() {
 	if [ -d "$path" ]; then
 		for target in "$path"/*; do
 			# Ignored files, such as local chaos results, would make the package irreproducible.
-			git check-ignore -q "$target" 2>/dev/null || copy "$target"
+			if [ -e .git ] && git check-ignore -q "$target"; then continue; fi
+			copy "$target"
 		done
 		return
 	fi
