@@ -18,6 +18,7 @@ func TestMonitorExplainsWhyClusterIsNotReady(t *testing.T) {
 		for _, id := range []string{"n1", "n2", "n3"} {
 			r := healthcheck.Report{ID: id, Role: healthcheck.RoleFollower, Term: 3, Ready: true, Primary: id == "n2"}
 			r.Leader.ID = "n2"
+			r.Members = []healthcheck.Member{{ID: "n1", Voter: true}, {ID: "n2", Voter: true}, {ID: "n3", Voter: true}}
 			out = append(out, Node{Name: id, running: true, Up: true, Report: r})
 		}
 		return out
@@ -52,6 +53,14 @@ func TestMonitorExplainsWhyClusterIsNotReady(t *testing.T) {
 			"n2 is the leader but is not accepting writes yet",
 		},
 		"leader is paused": {func(n []Node) { n[1].paused = true }, "n2 is not ready"},
+		"a node has not seen a promotion": {
+			func(n []Node) { n[0].Report.Members[2].Voter = false },
+			"n3 is not a voter yet",
+		},
+		"a node will never be promoted": {
+			func(n []Node) { n[0].Report.Members[2].Voter, n[2].Report.PermanentLearner = false, true },
+			"",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			nodes := healthyNodes()
