@@ -37,6 +37,61 @@ func TestRestartRefusesToDropOptionsSilently(t *testing.T) {
 	}
 }
 
+func TestResumeAcceptsMovedSettings(t *testing.T) {
+	t.Parallel()
+	const tokensFlag, configFlag = "--node-arg=--tokens=tokens", "--node-arg=--config=node.toml"
+	for name, tt := range map[string]struct{ before, after string }{
+		"tokens to file":           {tokensFlag, configFlag},
+		"tokens to command":        {tokensFlag, "--node-cmd 'dengine-node --tokens tokens'"},
+		"tokens to variable":       {tokensFlag, "--node-cmd 'DENGINE_TOKENS=tokens dengine-node'"},
+		"tokens to command's file": {tokensFlag, `--node-cmd 'dengine-node --config "node.toml"'`},
+		"file to command":          {configFlag, "--node-cmd 'dengine-node --config=node.toml'"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSession(t)
+			s.run(0, `dengine-node token shop read: write: >tokens && echo '"tokens" = """tokens"""' >node.toml`)
+			offset := s.up("--nodes 1 --data-dir data " + tt.before)
+			s.run(0, "dengine-up down")
+
+			s.expect(0, startKept+" "+tt.after, "resumed cluster")
+			s.expect(1, fmt.Sprintf("DENGINE_URL=http://127.0.0.1:%d dengine-node kv put a 1", 8080+offset), "token")
+		})
+	}
+}
+
+func TestResumeRefusesConfigFileWithoutTokens(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "" # tokens = "tokens"' >node.toml`)
+	s.up("--nodes 1 --data-dir data --node-arg=--tokens=tokens")
+	s.run(0, "dengine-up down")
+
+	s.expect(1, startKept+" --node-arg=--config=node.toml", "--node-arg=--tokens=tokens\n")
+}
+
+// Without the tokens file, the balancer cannot open the session that it needs to retry writes.
+func TestBalancerGetsTokensFromConfigFile(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "tokens"' >node.toml`)
+	s.up("--nodes 1 --node-arg=--config=node.toml")
+
+	pid := s.expect(0, "dengine-up --json status", `(?s)"balancer".*?"pid": ?(\d+)`)
+	s.expect(0, "cat /proc/"+pid+"/cmdline", "--tokens.tokens")
+}
+
+func TestResumeCommandWorksAfterDirectoryIsRenamed(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "mkdir old && touch old/node.toml")
+	s.run(0, fmt.Sprint("cd old && ", startKept, " --nodes 1 --node-arg=--config=node.toml --port-offset ", harness.LauncherOffset(t)))
+	s.run(0, "dengine-up down && mv old new")
+
+	resume := s.expect(1, "cd new && "+startKept, `\n  (.*)\n`)
+	s.expect(0, "cd new && "+resume, "resumed cluster")
+}
+
 func TestSavedOptionsSurviveNewMembersAndFailedStarts(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
