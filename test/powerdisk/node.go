@@ -243,10 +243,11 @@ func callerKilled(ctx context.Context) bool {
 	return pending&(1<<(syscall.SIGKILL-1)) != 0
 }
 
-// Statfs reports the free space that was set with SetFree, whatever the disk contains.
+// Statfs reports the free space that was set with SetFree, whatever the disk contains. Like Docker
+// Desktop's shared folders, it prefers transfers (Bsize) that are much larger than a block (Frsize).
 func (n *node) Statfs(_ context.Context, out *fuse.StatfsOut) syscall.Errno {
 	const block = 4096
 	free := n.disk.free.Load() / block
-	*out = fuse.StatfsOut{Bsize: block, Frsize: block, Blocks: Size / block, Bfree: free, Bavail: free, NameLen: 255}
+	*out = fuse.StatfsOut{Bsize: 1 << 20, Frsize: block, Blocks: Size / block, Bfree: free, Bavail: free, NameLen: 255}
 	return 0
 }

@@ -1,0 +1,24 @@
+package disk_test
+
+import (
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/test/powerdisk"
+)
+
+func TestSizeIgnoresPreferredTransferSize(t *testing.T) {
+	t.Parallel()
+	powerdisk.SkipWithoutFUSE(t)
+	d := powerdisk.New(t)
+	const wantFree = 5 << 20
+	d.SetFree(wantFree)
+
+	size, free, _ := disk.Size(d.Path())
+	if size != powerdisk.Size {
+		t.Errorf("size = %d, want %d", size, powerdisk.Size)
+	}
+	if free != wantFree {
+		t.Errorf("free = %d, want %d", free, wantFree)
+	}
+}
