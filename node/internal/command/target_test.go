@@ -17,6 +17,7 @@ func TestCommandsLookForLocalNodeIfNoneIsSpecified(t *testing.T) {
 		return s.Listener.Addr().String()
 	}
 	dead, unready, ready := "127.0.0.1:1", fakeHealthPort("n2", false), fakeHealthPort("n3", true)
+	const noGuess = "DENGINE_URL only applies to kv and lock; set --at to"
 
 	for _, tt := range []struct {
 		name               string
@@ -28,7 +29,9 @@ func TestCommandsLookForLocalNodeIfNoneIsSpecified(t *testing.T) {
 		{name: "falls back to an unready node", addrs: []string{dead, unready}, purpose: toInspect, want: unready},
 		{name: "backup uses the data directory", addrs: []string{unready, ready}, purpose: toBackUp, want: "/up/n3"},
 		{name: "changes require --at", addrs: []string{ready}, purpose: toChange, wantErr: "add --at /up/n3"},
-		{name: "DENGINE_URL requires --at", addrs: []string{ready}, purpose: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
+		{name: "DENGINE_URL requires --at", addrs: []string{ready}, purpose: toBackUp, url: "db.test:8080", wantErr: noGuess},
+		{name: "DENGINE_URL hides local nodes from changes", addrs: []string{ready}, purpose: toChange, url: "db.test:8080", wantErr: noGuess},
+		{name: "DENGINE_URL hides local health ports", addrs: []string{ready}, purpose: toInspect, url: "db.test:8080", wantErr: noGuess},
 		{name: "fails if no node responds", addrs: []string{dead}, purpose: toInspect, wantErr: "set --at to"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
