@@ -41,3 +41,30 @@ func TestValueAfterBooleanFlagIsRejected(t *testing.T) {
 		}
 	}
 }
+
+func TestHelpAndVersionWorkAsCommands(t *testing.T) {
+	t.Parallel()
+	app := &cli.App{
+		Flags:    settings.New("T", new(config).settings()).Flags(),
+		Commands: []*cli.Command{{Name: "kv"}},
+	}
+
+	for args, want := range map[string]string{
+		"t help":             "t --help",
+		"t version":          "t --version",
+		"t help kv put":      "t kv --help",
+		"t --on help":        "t --on --help",
+		"t --name a version": "t --name a --version",
+		"t --name help":      "t --name help",
+		"t kv get version":   "t kv get version",
+		"t host help":        "t host help",
+		"t -- help":          "t -- help",
+	} {
+		hoisted, err := settings.Hoist(strings.Fields(args), app)
+		if err != nil {
+			t.Errorf("Hoist(%q): %v", args, err)
+		} else if got := strings.Join(hoisted, " "); got != want {
+			t.Errorf("Hoist(%q) = %q, want %q", args, got, want)
+		}
+	}
+}
