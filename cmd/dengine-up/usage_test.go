@@ -99,6 +99,19 @@ func TestMismatchedFlagsSelectNoCluster(t *testing.T) {
 	s.expect(0, down, "nothing to stop")
 }
 
+func TestEmptyPathIsRejectedOnlyOnCommandLine(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	start := fmt.Sprint("dengine-up --detach --nodes 1 --port-offset ", harness.LauncherOffset(t))
+	s.expect(1, start+" --data-dir ''", "--data-dir is empty")
+	s.expect(1, start+" --restore=", "--restore is empty")
+	s.expect(1, "dengine-up demo --kills 0 --data-dir ''", "--data-dir is empty")
+
+	s.env = append(s.env, "DENGINE_UP_DATA_DIR=", "DENGINE_UP_RESTORE=")
+	s.expect(1, start+" --data-dir ''", "--data-dir is empty")
+	s.run(0, start)
+}
+
 func TestClusterCanBeStoppedAfterItsDirectoryIsDeleted(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
