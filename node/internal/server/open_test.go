@@ -31,7 +31,7 @@ func TestServerCleansUpIfItsPortIsInUse(t *testing.T) {
 	cfg.Name, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
 	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = taken.Addr().String(), harness.FreePorts(t, 1)[0]
-	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
+	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port (--http-listen)") {
 		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
 	}
 
