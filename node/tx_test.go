@@ -293,6 +293,35 @@ func TestPostponedTransactionWakesOnTimerOrWrite(t *testing.T) {
 	}
 }
 
+func TestTouchChangesOnlyTTLOfExistingKey(t *testing.T) {
+	t.Parallel()
+	n, url := startNode(t, node.Config{KVAPI: true}, nil)
+	if err := n.Update(t.Context(), put("k", "v")); err != nil {
+		t.Fatal(err)
+	}
+	before := send(t, "GET", url+"/kv/k?raw")
+
+	err := n.Update(t.Context(), func(tx *node.Tx) error {
+		for key, want := range map[string]bool{"k": true, "missing": false} {
+			if got := tx.Touch(key, time.Hour); got != want {
+				t.Errorf("Touch(%q) = %t, want %t", key, got, want)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	after := send(t, "GET", url+"/kv/k?raw")
+	wantBody(t, "touched key", after, "v")
+	wantHeader(t, "touched key", after, "ETag", before.Header.Get("ETag"))
+	if ttl, _ := time.ParseDuration(after.Header.Get("Dengine-TTL")); ttl.Round(10*time.Minute) != time.Hour {
+		t.Errorf("TTL after Touch = %v, want about an hour", ttl)
+	}
+	wantStatus(t, "missing key", send(t, "GET", url+"/kv/missing"), 404)
+}
+
 func TestOnlyPermanentFailuresReturnErrInvalid(t *testing.T) {
 	t.Parallel()
 	n, _ := startNode(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
