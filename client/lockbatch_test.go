@@ -97,7 +97,10 @@ func TestBatchOfWritesWaitsForLockThatIsReading(t *testing.T) {
 	reading, resume := make(chan struct{}), make(chan struct{})
 	reads := f.interceptingProxy(func(w http.ResponseWriter, _ *http.Request) {
 		close(reading)
-		<-resume
+		select {
+		case <-resume:
+		case <-t.Context().Done():
+		}
 		readDone.Store(true)
 		_, _ = io.WriteString(w, `{"items":[{"key":"locks/a","found":false}]}`)
 	}, nil)
@@ -105,7 +108,7 @@ func TestBatchOfWritesWaitsForLockThatIsReading(t *testing.T) {
 	waiting, release := db.HoldBatches()
 	release()
 
-	locked := make(chan error)
+	locked := make(chan error, 1)
 	go func() {
 		lock, err := db.TryLock(t.Context(), "a", time.Hour)
 		if err == nil {
@@ -113,8 +116,8 @@ func TestBatchOfWritesWaitsForLockThatIsReading(t *testing.T) {
 		}
 		locked <- err
 	}()
-	<-reading
-	added := make(chan bool)
+	harness.Receive(t, "the lock's read", reading)
+	added := make(chan bool, 1)
 	go func() {
 		adder(t.Context(), "ok/n")(db)
 		added <- readDone.Load()
@@ -122,10 +125,10 @@ func TestBatchOfWritesWaitsForLockThatIsReading(t *testing.T) {
 
 	harness.Until(t, "the write to wait in its batch", func() bool { return waiting() == 1 })
 	close(resume)
-	if waited := <-added; !waited {
+	if waited := harness.Receive(t, "the write", added); !waited {
 		t.Error("the write finished before the lock's read, want its batch to wait")
 	}
-	if err := <-locked; err != nil {
+	if err := harness.Receive(t, "the lock to be released", locked); err != nil {
 		t.Error(err)
 	}
 }

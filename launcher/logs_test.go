@@ -62,13 +62,17 @@ func TestLogsCommandPrintsAndFollowsProcessOutput(t *testing.T) {
 	c.do("restart", "n2")
 	harness.Until(t, "the new process's output appears", func() bool { return strings.Contains(followed.String(), "node is up") })
 	cancel()
-	if err := <-done; err != nil {
+	if err := harness.Receive(t, "Logs to return", done); err != nil {
 		t.Errorf("Logs after cancellation = %v, want nil", err)
 	}
 
 	// Follow mode returns when the cluster stops.
-	go func() { done <- launcher.Logs(t.Context(), textCfg, &harness.Buffer{}, "", 1, true) }()
+	all := &harness.Buffer{}
+	go func() { done <- launcher.Logs(t.Context(), textCfg, all, "", 1, true) }()
+	harness.Until(t, "Logs to start following", func() bool { return all.String() != "" })
 	c.cancel()
 	_ = c.wait()
-	<-done
+	if err := harness.Receive(t, "Logs to return", done); err != nil {
+		t.Errorf("Logs after the cluster stopped = %v, want nil", err)
+	}
 }

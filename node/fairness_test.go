@@ -51,7 +51,7 @@ func TestBlindWritesDoNotStarveTransaction(t *testing.T) {
 			}
 		})
 	}
-	<-progress
+	harness.Receive(t, "the first write", progress)
 
 	collected := 0
 	for _, n := range c.Nodes {
@@ -90,7 +90,7 @@ func addVisit(c *nodetest.Cluster, writer int) error {
 		})
 	}
 
-	resp, err := harness.Do(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
+	resp, err := harness.Do(httpClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
 	if err != nil {
 		return err
 	}
@@ -132,9 +132,9 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 		t.Fatal(err)
 	}
 
-	done := make(chan error)
+	done := make(chan error, 1)
 	go func() { done <- balancer.Run(t.Context()) }()
-	t.Cleanup(func() { <-done })
+	t.Cleanup(func() { _ = harness.Receive(t, "the balancer to stop", done) })
 	return "http://" + balancer.Addr()
 }
 
@@ -162,7 +162,7 @@ func TestNodeFreesStoredResponseAfterDelivery(t *testing.T) {
 		// Retry, because the first request may arrive before the log entry that enables freeing
 		// responses.
 		harness.Eventually(t, "the node to free the response to "+path, func() error {
-			resp, err := harness.Do(http.DefaultClient, "POST", lbURL+path, body)
+			resp, err := harness.Do(httpClient, "POST", lbURL+path, body)
 			if err != nil {
 				return err
 			}
@@ -185,7 +185,7 @@ func TestDeduplicationIgnoresMultipartBoundary(t *testing.T) {
 		form := multipart.NewWriter(&body) // chooses a random boundary
 		_ = form.WriteField("item", item)  // writing to a buffer cannot fail
 		_ = form.Close()
-		resp, err := harness.Do(http.DefaultClient, "POST", url+"/count", body.String(),
+		resp, err := harness.Do(httpClient, "POST", url+"/count", body.String(),
 			"Content-Type: "+form.FormDataContentType(), "Idempotency-Key: order-1")
 		if err != nil {
 			t.Fatal(err)

@@ -9,8 +9,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestRouterSharesTransactionOfItsRoute(t *testing.T) {
@@ -63,7 +65,7 @@ func TestUpdateIsRejectedInsideHandler(t *testing.T) {
 
 	wantStatus(t, "POST", send(t, "POST", url), 200)
 
-	err := <-inside
+	err := harness.Receive(t, "the handler", inside)
 	for _, want := range []error{node.ErrInvalid, node.ErrNotApplied} {
 		if !errors.Is(err, want) {
 			t.Errorf("Update inside the handler returned %v, want %q", err, want)
@@ -72,7 +74,7 @@ func TestUpdateIsRejectedInsideHandler(t *testing.T) {
 	if got := get(t, n, "inside"); got != "" {
 		t.Errorf("value after the rejected Update = %q, want none", got)
 	}
-	if err := <-afterCommit; err != nil {
+	if err := harness.Receive(t, "the OnCommit callback", afterCommit); err != nil {
 		t.Errorf("Update in an OnCommit callback: %v", err)
 	}
 }
@@ -137,7 +139,11 @@ func TestAbandonedHandlerCommitsNothing(t *testing.T) {
 					fmt.Fprint(w, ".")
 				}
 
-				<-r.Context().Done()
+				select {
+				case <-r.Context().Done():
+				case <-time.After(harness.WaitTimeout):
+					t.Error("the request's context was not cancelled after its handler returned")
+				}
 				node.RequestTx(r).Put("late", "written")
 			})
 			<-halfway

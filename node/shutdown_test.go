@@ -21,13 +21,22 @@ import (
 // shutdownLimit is the documented time that a shutdown waits for running requests.
 const shutdownLimit = 5 * time.Second
 
+// stall blocks a handler until the test ends. It gives up eventually, in case the test is stuck in a
+// shutdown that is waiting for the handler.
+func stall(t *testing.T) {
+	select {
+	case <-t.Context().Done():
+	case <-time.After(harness.WaitTimeout):
+	}
+}
+
 // Requests that are running on the leader when it starts to shut down can still read, write and send
 // large responses. In the meantime, another node takes over.
 func TestRunningRequestsFinishDuringRestart(t *testing.T) {
 	t.Parallel()
 	paths := []string{"/buffered", "/flushed"}
 	body := strings.Repeat("x", 1<<20)
-	entered, resume := make(chan *node.Node), make(chan struct{})
+	entered, resume := make(chan *node.Node, len(paths)), make(chan struct{})
 	c := nodetest.Start(t, func(n *node.Node) {
 		n.HandleTx("/name", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, n.Name()) })
 		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -57,7 +66,7 @@ func TestRunningRequestsFinishDuringRestart(t *testing.T) {
 				t.Errorf("%s: got status %d and %d bytes, want %d bytes", path, resp.Status, len(resp.Body), len(body))
 			}
 		})
-		leader = <-entered
+		leader = harness.Receive(t, "the handler for "+path, entered)
 	}
 
 	wg.Go(func() {
@@ -81,12 +90,12 @@ func TestRunningRequestsFinishDuringRestart(t *testing.T) {
 
 func TestStuckHandlerDelaysShutdownOnlyByTheLimit(t *testing.T) {
 	t.Parallel()
-	entered := make(chan struct{})
+	entered := make(chan struct{}, 1)
 	n, url := startNode(t, node.Config{}, func(n *node.Node) {
 		n.Handle("/quick", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 		n.Handle("/stuck", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			entered <- struct{}{}
-			<-t.Context().Done()
+			stall(t)
 		}))
 	})
 
@@ -94,7 +103,7 @@ func TestStuckHandlerDelaysShutdownOnlyByTheLimit(t *testing.T) {
 	defer wg.Wait()
 	for method, code := range map[string]string{"POST": "outcome_unknown", "GET": "shutting_down"} {
 		wg.Go(func() { wantCode(t, "stuck "+method, send(t, method, url+"/stuck"), code) })
-		<-entered
+		harness.Receive(t, "the handler for "+method, entered)
 	}
 
 	wg.Go(func() {
@@ -133,7 +142,7 @@ func TestShutdownWaitsOnlyForRunningRequests(t *testing.T) {
 				conn, _, err := w.(http.Hijacker).Hijack()
 				hijacked.Store(err == nil)
 				_, _ = io.WriteString(conn, "HTTP/1.1 204 No Content\r\n\r\n")
-				<-t.Context().Done()
+				stall(t)
 			}
 		}))
 	})

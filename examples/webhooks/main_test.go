@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -16,6 +17,9 @@ import (
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
 )
+
+// waitTimeout keeps a failing test from hanging.
+const waitTimeout = time.Minute
 
 // service is a test cluster with two users, ada and bob. Each user's API key is the same as their
 // name.
@@ -56,7 +60,8 @@ func (s service) send(request, apiKey, idempotencyKey, body string, status int, 
 		req.Header.Set("Idempotency-Key", idempotencyKey)
 	}
 
-	resp, err := http.DefaultClient.Do(req)
+	client := http.Client{Timeout: waitTimeout}
+	resp, err := client.Do(req)
 	if err != nil {
 		s.t.Error(err)
 		return
@@ -185,7 +190,9 @@ func TestWebhookIsDeliveredDespiteFailures(t *testing.T) {
 	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, at), http.StatusCreated, nil)
 	s.RestartLeader()
 
-	err := s.Nodes[0].View(t.Context(), func(tx *node.Tx) error {
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	err := s.Nodes[0].View(ctx, func(tx *node.Tx) error {
 		if record, _ := tx.Get("job/ada/000000000001"); !strings.Contains(record, `"delivered"`) {
 			return node.ErrNotYet
 		}
@@ -215,6 +222,17 @@ func TestWebhookFollowsOnlyRedirectsThatKeepBody(t *testing.T) {
 	}
 }
 
+// nextKey waits for a webhook call and returns its Idempotency-Key.
+func nextKey(t *testing.T, keys <-chan string) (key string) {
+	t.Helper()
+	select {
+	case key = <-keys:
+	case <-time.After(waitTimeout):
+		t.Fatalf("the webhook was not called within %v", waitTimeout)
+	}
+	return key
+}
+
 // If the leader crashes during a call, the next leader retries it with the same Idempotency-Key.
 func TestWebhookIsRetriedAfterLeaderCrashes(t *testing.T) {
 	t.Parallel()
@@ -231,10 +249,10 @@ func TestWebhookIsRetriedAfterLeaderCrashes(t *testing.T) {
 
 	s := start(t)
 	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, time.Now()), http.StatusCreated, nil)
-	first := <-keys
+	first := nextKey(t, keys)
 
 	s.CrashLeader()
-	if second := <-keys; second != first {
+	if second := nextKey(t, keys); second != first {
 		t.Errorf("Idempotency-Key on retry = %q, want %q", second, first)
 	}
 }

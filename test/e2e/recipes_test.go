@@ -24,6 +24,10 @@ func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/guides/recipes.md")
 	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // remap shop.py's port
+
+	// If the cluster breaks, the cron job must not wait an hour for its lock.
+	doc.text = strings.NewReplacer("--wait 1h", "--wait 1m", "wait=3600", "wait=60").Replace(doc.text)
+
 	module, err := filepath.Abs("../../client/python")
 	if err != nil {
 		t.Fatal(err)

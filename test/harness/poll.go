@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"syscall"
+	"time"
 )
 
 // Until is like Eventually but takes a boolean condition.
@@ -16,6 +17,18 @@ func Until(t T, what string, cond func() bool) {
 		}
 		return errors.New("not yet")
 	})
+}
+
+// Receive returns the next value from ch, or fails the test after WaitTimeout. It must be called
+// from the test's goroutine.
+func Receive[V any](t T, what string, ch <-chan V) (value V) {
+	t.Helper()
+	select {
+	case value = <-ch:
+	case <-time.After(WaitTimeout):
+		t.Fatalf("waited %v for %s", WaitTimeout, what)
+	}
+	return value
 }
 
 // Alive reports whether a process has any threads left. While a process is exiting, its main thread

@@ -2,6 +2,7 @@ package upstream
 
 import (
 	"fmt"
+	"runtime/debug"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -17,6 +18,10 @@ const (
 
 	// settleTime is longer than raft's longest pause between two attempts to replicate.
 	settleTime = 15 * time.Second
+
+	// realTimeLimit is the wall-clock timeout for a scenario. synctest cannot detect a stuck scenario,
+	// because raft's timers keep running.
+	realTimeLimit = 2 * time.Minute
 )
 
 // A cluster is a set of raft nodes in virtual time. Its methods log each step, so that "go test -v"
@@ -33,6 +38,12 @@ type cluster struct {
 // simulate calls scenario with a new cluster that has no leader yet. members is a space-separated
 // list of names. All members are voters, except for one named "learner".
 func simulate(t *testing.T, members string, scenario func(*testing.T, *cluster), options ...option) {
+	watchdog := time.AfterFunc(realTimeLimit, func() {
+		debug.SetTraceback("all")
+		panic(fmt.Sprintf("%s did not finish within %v of real time", t.Name(), realTimeLimit))
+	})
+	defer watchdog.Stop()
+
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{network: newNetwork(), t: t, nodes: make(map[string]*node)}
 		c.intercept(deliver)
