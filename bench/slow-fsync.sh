@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares the Go clients' puts with a delay added to each fsync of dengine's and etcd's logs.
-# It only prints the results, and leaves bench/results alone.
+# It replaces the results in the slow-fsync directory of bench/results.
 #
 #   bench/slow-fsync.sh MILLISECONDS [flags for bench/compare, such as --runs 3]
 #
@@ -12,6 +12,7 @@ if [[ ! ${1-} =~ ^[1-9][0-9]*$ ]]; then
 	echo "usage: $0 MILLISECONDS [flags for bench/compare]" >&2
 	exit 2
 fi
+invocation="bench/slow-fsync.sh $*"
 delay=$1
 shift
 
@@ -33,3 +34,10 @@ GOFLAGS="$(go env GOFLAGS) -overlay=$dir/overlay.json"
 export GOFLAGS
 go -C bench/compare build -o "$dir/compare" .
 "$dir/compare" --only client-put --out "$dir" "$@"
+
+# The benchmark knows nothing of the delay, so it labels its results with a plain "make bench".
+results=bench/results/slow-fsync
+mkdir -p "$results"
+sed "s|make bench [^\"]*|$invocation|" "$dir/clients.some.json" >"$results/clients.json"
+"$dir/compare" --redraw --out "$results"
+echo "Stored the results in $results."
