@@ -142,6 +142,28 @@ func TestLauncherSuggestsOtherPortsOnConflict(t *testing.T) {
 	s.run(0, export+"; dengine-node kv put colour blue")
 }
 
+func TestRestoreHintsNameRestoreFlag(t *testing.T) {
+	t.Parallel()
+	for command, code := range map[string]int{
+		"dengine-up restore file":                              1,
+		"dengine-up --detach restore file":                     1,
+		"dengine-node restore --help":                          0,
+		"touch file; dengine-node restore --data-dir new file": 1,
+	} {
+		t.Run(command, func(t *testing.T) { newSession(t).expect(code, command, "dengine-up --restore") })
+	}
+}
+
+func TestParentDirectoryIsSuggestedOnlyIfItHoldsCluster(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "mkdir -p data/n1 && touch data/n1/node.json")
+	s.expect(1, "dengine-up --data-dir data/n1", "single node; run it with dengine-node")
+
+	s.run(0, "echo {} > data/dengine-up.json")
+	s.expect(1, "dengine-up --data-dir data/n1", "single node; use its parent directory")
+}
+
 func TestRestartedClusterRemembersItsPorts(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
