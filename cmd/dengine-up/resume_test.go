@@ -44,7 +44,7 @@ func TestResumeAcceptsMovedSettings(t *testing.T) {
 		"tokens to file":           {tokensFlag, configFlag},
 		"tokens to command":        {tokensFlag, "--node-cmd 'dengine-node --tokens tokens'"},
 		"tokens to variable":       {tokensFlag, "--node-cmd 'DENGINE_TOKENS=tokens dengine-node'"},
-		"tokens to command's file": {tokensFlag, `--node-cmd 'dengine-node --config "node.toml"'`},
+		"tokens to command's file": {tokensFlag, `--node-cmd 'dengine-node --config "$PWD/node.toml"'`},
 		"file to command":          {configFlag, "--node-cmd 'dengine-node --config=node.toml'"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -56,11 +56,15 @@ func TestResumeAcceptsMovedSettings(t *testing.T) {
 
 			s.expect(0, startKept+" "+tt.after, "resumed cluster")
 			s.expect(1, fmt.Sprintf("DENGINE_URL=http://127.0.0.1:%d dengine-node kv put a 1", 8080+offset), "token")
+
+			// Without the tokens file, the balancer cannot open the session that it needs to retry writes.
+			pid := s.expect(0, "dengine-up --json status", `(?s)"balancer".*?"pid": ?(\d+)`)
+			s.expect(0, "cat /proc/"+pid+"/cmdline", "--tokens.tokens")
 		})
 	}
 }
 
-func TestResumeRefusesConfigFileWithoutTokens(t *testing.T) {
+func TestResumeRefusesEmptyTokensSetting(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
 	s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "" # tokens = "tokens"' >node.toml`)
@@ -68,17 +72,7 @@ func TestResumeRefusesConfigFileWithoutTokens(t *testing.T) {
 	s.run(0, "dengine-up down")
 
 	s.expect(1, startKept+" --node-arg=--config=node.toml", "--node-arg=--tokens=tokens\n")
-}
-
-// Without the tokens file, the balancer cannot open the session that it needs to retry writes.
-func TestBalancerGetsTokensFromConfigFile(t *testing.T) {
-	t.Parallel()
-	s := newSession(t)
-	s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "tokens"' >node.toml`)
-	s.up("--nodes 1 --node-arg=--config=node.toml")
-
-	pid := s.expect(0, "dengine-up --json status", `(?s)"balancer".*?"pid": ?(\d+)`)
-	s.expect(0, "cat /proc/"+pid+"/cmdline", "--tokens.tokens")
+	s.expect(1, startKept+` --node-cmd 'dengine-node --tokens="$UNSET"'`, "--node-arg=--tokens=tokens\n")
 }
 
 func TestResumeCommandWorksAfterDirectoryIsRenamed(t *testing.T) {
