@@ -2,6 +2,8 @@ package storage
 
 import (
 	"errors"
+	"io"
+	"math"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -17,5 +19,37 @@ func TestRunningNodeDoesNotCompactWithoutSpace(t *testing.T) {
 
 	if err := s.compact(); !errors.Is(err, ErrNoSpace) {
 		t.Errorf("compact returned %v, want %v", err, ErrNoSpace)
+	}
+}
+
+// stateFunc is an empty state that calls a function while it is being written.
+type stateFunc func()
+
+func (f stateFunc) WriteTo(io.Writer) (int64, error) {
+	f()
+	return 0, nil
+}
+
+func TestLogLeavesRoomForSnapshotWhileItIsMeasured(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		lastNeeded uint64
+		wantHeld   bool
+	}{
+		"snapshot may fit":          {0, true},
+		"last snapshot did not fit": {math.MaxUint64, false},
+	} {
+		s := openTestStore(t, t.TempDir())
+		s.size.add(1, 1<<60) // the state may have grown to fill any disk
+		s.Snapshots.neededBytes.Store(tt.lastNeeded)
+
+		var held bool
+		must(t, s.Snapshots.checkSpace(stateFunc(func() { held = s.LowOnSpace() })))
+		if held != tt.wantHeld {
+			t.Errorf("%s: LowOnSpace while measuring = %t, want %t", name, held, tt.wantHeld)
+		}
+		if s.LowOnSpace() {
+			t.Errorf("%s: still low on space after the snapshot turned out to be empty", name)
+		}
 	}
 }
