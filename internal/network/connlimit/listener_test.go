@@ -137,10 +137,23 @@ func TestAcceptReturnsPermanentErrors(t *testing.T) {
 	}
 }
 
+// exhaustedListener is out of file descriptors for as long as it is open.
+type exhaustedListener struct{ net.Listener }
+
+func (l exhaustedListener) Accept() (net.Conn, error) {
+	if _, err := l.Listener.Accept(); err != nil {
+		return nil, err
+	}
+	return nil, syscall.EMFILE
+}
+
 func TestAcceptStopsRetryingWhenListenerIsClosed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l, _ := newTestListener(Unbounded, syscall.EMFILE)
+		// The error has to persist, because Accept may retry while Close is in progress.
+		l, _ := newTestListener(Unbounded)
+		l.Listener = exhaustedListener{l.Listener}
+
 		acceptErr := make(chan error, 1)
 		go func() {
 			_, err := l.Accept()
