@@ -76,16 +76,20 @@ func TestSuiteAndGroupNamesAreUnique(t *testing.T) {
 // The checked-in tables and charts must match the stored results.
 func TestGeneratedFilesAreUpToDate(t *testing.T) {
 	t.Parallel()
-	o := options{outDir: filepath.Join("..", "results")}
-	for _, s := range suites([]int{1000}) {
-		r, err := benchmark.ReadResult(s.file(o))
+	check := func(s suite, dir string) {
+		r, err := benchmark.ReadResult(s.file(options{outDir: dir}))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.generate(r).Check(o.outDir); err != nil {
+		if err := s.generate(r).Check(dir); err != nil {
 			t.Error(err)
 		}
 	}
+
+	for _, s := range suites([]int{1000}) {
+		check(s, "../results")
+	}
+	check(clientSuite(), "../results/slow-fsync")
 }
 
 // A partial run must not overwrite the results shown in bench/README.md.
