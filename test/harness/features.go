@@ -3,6 +3,7 @@ package harness
 import (
 	"errors"
 	"net"
+	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -49,6 +50,38 @@ func RequireUnsentLimit(t Skipper) {
 		_, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT)
 		return err == nil
 	})
+}
+
+// RequireHolePunching skips the test unless the file system that contains dir can deallocate part
+// of a file.
+func RequireHolePunching(t Skipper, dir string) {
+	t.Helper()
+	f, err := os.CreateTemp(dir, "probe")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.Remove(f.Name())
+	defer f.Close()
+
+	err = punchHole(f)
+	if errors.Is(err, errors.ErrUnsupported) {
+		Skip(t, "this file system cannot punch holes in a file (FALLOC_FL_PUNCH_HOLE)")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// FUSEOutlivesUnmount reports whether the kernel keeps a FUSE connection open after its file system
+// has been unmounted, as gVisor does. The server then never exits. The result is false if this
+// process may not mount FUSE by itself.
+func FUSEOutlivesUnmount(t T) bool {
+	t.Helper()
+	outlives, err := fuseOutlivesUnmount(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return outlives
 }
 
 // requireTCP skips the test unless probe returns true for a connected TCP socket.

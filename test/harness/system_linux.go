@@ -2,6 +2,7 @@ package harness
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"syscall"
@@ -60,4 +61,29 @@ func reportsArrivalTimes(fd int) bool {
 		}
 	}
 	return false
+}
+
+func punchHole(f *os.File) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, 4096)
+}
+
+// fuseOutlivesUnmount mounts and unmounts a FUSE file system on dir without serving it, and reports
+// whether its connection is still open.
+func fuseOutlivesUnmount(dir string) (bool, error) {
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false, nil
+	}
+	defer unix.Close(fd)
+
+	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=%d,group_id=%d", fd, os.Geteuid(), os.Getegid())
+	if unix.Mount("probe", dir, "fuse", 0, options) != nil {
+		return false, nil
+	}
+	if err := ForceUnmount(dir); err != nil {
+		return false, fmt.Errorf("unmount %s: %w", dir, err)
+	}
+
+	_, err = unix.Read(fd, make([]byte, 1<<20))
+	return !errors.Is(err, unix.ENODEV), nil
 }

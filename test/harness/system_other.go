@@ -30,8 +30,10 @@ func ForceUnmount(path string) error { return unix.Unmount(path, unix.MNT_FORCE)
 
 // The remaining features require Linux.
 
-func unshareMounts() error               { return errors.ErrUnsupported }
-func mountTmpfs(_, _ string) error       { return errors.ErrUnsupported }
-func remountTmpfs(_, _ string) error     { return errors.ErrUnsupported }
-func (*Process) blackholeSockets() error { return errors.ErrUnsupported }
-func reportsArrivalTimes(int) bool       { return false }
+func unshareMounts() error                     { return errors.ErrUnsupported }
+func mountTmpfs(_, _ string) error             { return errors.ErrUnsupported }
+func remountTmpfs(_, _ string) error           { return errors.ErrUnsupported }
+func (*Process) blackholeSockets() error       { return errors.ErrUnsupported }
+func reportsArrivalTimes(int) bool             { return false }
+func punchHole(*os.File) error                 { return errors.ErrUnsupported }
+func fuseOutlivesUnmount(string) (bool, error) { return false, nil }

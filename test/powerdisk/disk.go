@@ -61,7 +61,7 @@ func New(t harness.T) *Disk {
 	return d
 }
 
-// SkipWithoutFUSE skips the test if the current user cannot mount a FUSE file system.
+// SkipWithoutFUSE skips the test if the current user cannot mount and unmount a FUSE file system.
 func SkipWithoutFUSE(t harness.Skipper) {
 	t.Helper()
 	if _, err := mount(t); err != nil {
@@ -70,6 +70,10 @@ func SkipWithoutFUSE(t harness.Skipper) {
 }
 
 func mount(t harness.T) (*Disk, error) {
+	if harness.FUSEOutlivesUnmount(t) {
+		return nil, errors.New("power cuts need FUSE, but this kernel does not disconnect a FUSE server at unmount")
+	}
+
 	d := &Disk{path: t.TempDir()}
 	d.root = &node{disk: d, file: d.tree.newFile(syscall.S_IFDIR | 0o755)}
 	d.SetFree(Size)

@@ -1,11 +1,15 @@
 package disk_test
 
 import (
+	"os"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/dengine/dengine/test/powerdisk"
 )
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
 func TestSizeIgnoresPreferredTransferSize(t *testing.T) {
 	t.Parallel()

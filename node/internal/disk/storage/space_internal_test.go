@@ -6,6 +6,7 @@ import (
 	"math"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
 )
 
@@ -14,7 +15,7 @@ func TestRunningNodeDoesNotCompactWithoutSpace(t *testing.T) {
 	t.Parallel()
 	s := openTestStore(t, t.TempDir(), func(c *Config) {
 		c.Raft = func() *raft.Raft { return new(raft.Raft) }
-		c.MaxEntryBytes = 1 << 60 // makes any disk too full
+		c.MaxEntryBytes = math.MaxUint64 / 2 // makes any disk too full, even the 8 EiB that gVisor reports
 	})
 
 	if err := s.compact(); !errors.Is(err, ErrNoSpace) {
@@ -40,7 +41,12 @@ func TestLogLeavesRoomForSnapshotWhileItIsMeasured(t *testing.T) {
 		"last snapshot did not fit": {math.MaxUint64, false},
 	} {
 		s := openTestStore(t, t.TempDir())
-		s.size.add(1, 1<<60) // the state may have grown to fill any disk
+
+		// The state may have grown to fill the disk. gVisor reports 8 EiB of free space, and a log of
+		// that size would overflow, so set aside whatever exceeds 1 EiB.
+		free := disk.Free(s.cfg.Dir.Path)
+		s.reserve += free - min(free, 1<<60)
+		s.size.add(1, 1<<61)
 		s.Snapshots.neededBytes.Store(tt.lastNeeded)
 
 		var held bool
