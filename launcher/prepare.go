@@ -32,6 +32,9 @@ func prepare(
 	if err := cfg.checkPorts(p, dir); err != nil {
 		return p, nil, err
 	}
+	if err := dir.CheckUserFiles(p); err != nil {
+		return p, nil, err
+	}
 
 	// A previously removed node with the same name may have left its directory behind.
 	for _, name := range added {
@@ -50,7 +53,10 @@ func prepare(
 			hosts = append(hosts, certs.Host{Kind: certs.Node, Name: name})
 		}
 		if _, err := certs.Issue(p.CertsDir(), time.Now(), false, hosts...); err != nil {
-			return p, nil, fmt.Errorf("renew the certificates: %w", err)
+			return p, nil, fmt.Errorf("issue the certificates: %w", err)
+		}
+		if err := clusterdir.MarkCertsIssued(p); err != nil {
+			return p, nil, err
 		}
 	}
 

@@ -508,3 +508,38 @@ func TestPrivateKeysAreReadableOnlyByOwner(t *testing.T) {
 		t.Errorf("found %d key files, want 3 (CA, node and balancer)", keys)
 	}
 }
+
+// An OpenSSL CA often consists of ca.key and ca.pem.
+func TestIssueKeepsKeyOfCAWithAnotherCertificateName(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1")
+	crtFile, keyFile, pemFile := filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key"), filepath.Join(dir, "ca.pem")
+	if err := os.Rename(crtFile, pemFile); err != nil {
+		t.Fatal(err)
+	}
+	key := string(readFile(t, keyFile))
+
+	_, err := certs.Issue(dir, start, false, certs.Host{Kind: certs.Node, Name: "n2"})
+	checkError(t, "Issue without ca.crt", err, "ca.key exists but")
+
+	writeFile(t, crtFile, readFile(t, pemFile)) // as the error suggests
+	issueAt(t, dir, start, false, "n2")
+	if string(readFile(t, keyFile)) != key {
+		t.Error("ca.key was replaced")
+	}
+}
+
+func TestIssueFinishesCreatingCAAfterCrash(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1")
+	crtFile := filepath.Join(dir, "ca.crt")
+	want := string(readFile(t, crtFile))
+	if err := os.Rename(crtFile, crtFile+".pending"); err != nil {
+		t.Fatal(err)
+	}
+
+	issueAt(t, dir, start, false, "n1")
+	if got := string(readFile(t, crtFile)); got != want {
+		t.Errorf("ca.crt = %q, want the pending certificate %q", got, want)
+	}
+}

@@ -67,8 +67,8 @@ func ParseHost(s string) (Host, error) {
 // Issue writes a new certificate and key for each host to dir/NAME, and returns the hosts. If no
 // hosts are given, it renews every certificate in dir.
 //
-// The CA is stored in dir/ca.crt and dir/ca.key, and is created if necessary. ca.crt is copied to
-// each host's directory, but ca.key is not.
+// The CA is stored in dir/ca.crt and dir/ca.key, and is created if neither file exists. ca.crt is
+// copied to each host's directory, but ca.key is not.
 //
 // Rotating the CA takes two calls. The first, with newCA set, adds a new CA to each ca.crt but
 // still signs with the old one. The next call signs with the new CA, so ca.crt must be distributed
@@ -140,14 +140,33 @@ func loadOrCreateCA(crtFile, keyFile string, now time.Time) (crt, key []byte, er
 	return crt, key, err
 }
 
-// createCA creates a directory's initial CA and returns its certificate and key. The certificate is
-// written last, since its presence marks the directory as initialised.
+// createCA creates a directory's initial CA and returns its certificate and key. It never replaces
+// an existing key.
+//
+// The certificate is written to ca.crt.pending before the key, and renamed after it. A key that
+// matches the pending certificate is therefore our own, left by a crash.
 func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err error) {
-	crt, key, err = sign(caTemplate(now), now, caLifetime, nil)
+	pendingFile := crtFile + ".pending"
+	if _, err := os.Lstat(keyFile); errors.Is(err, fs.ErrNotExist) {
+		crt, key, err := sign(caTemplate(now), now, caLifetime, nil)
+		if err != nil {
+			return nil, nil, err
+		}
+		if err := writeFiles(pemFile{pendingFile, crt}, pemFile{keyFile, key}); err != nil {
+			return nil, nil, err
+		}
+	}
+
+	key, err = os.ReadFile(keyFile)
 	if err != nil {
 		return nil, nil, err
 	}
-	return crt, key, writeFiles(pemFile{keyFile, key}, pemFile{crtFile, crt})
+	crt, _ = os.ReadFile(pendingFile) // missing if the key is the user's
+	if findSigner(key, crt) == nil {
+		return nil, nil, fmt.Errorf("%s exists but %s does not; "+
+			"copy that CA's certificate to ca.crt to sign with it, or choose another directory for a new CA", keyFile, crtFile)
+	}
+	return crt, key, durable.Rename(pendingFile, crtFile)
 }
 
 // issuedHosts returns the hosts that already have a certificate in dir.

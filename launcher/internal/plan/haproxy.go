@@ -6,6 +6,9 @@ import (
 	"strings"
 )
 
+// ConfigHeader is the first line of a generated configuration file. A file without it is the user's.
+const ConfigHeader = "# Written by dengine-up, which overwrites changes at the next start."
+
 // tunedHAProxy mirrors deploy/proxies/haproxy.cfg; see the comments there for details. It spreads
 // requests across all nodes and uses an Idempotency-Key to retry writes.
 const tunedHAProxy = `    tune.bufsize 131072
@@ -79,7 +82,7 @@ backend leader
 // haproxyConfig generates the HAProxy configuration file for p.
 func haproxyConfig(p Plan) string {
 	var b strings.Builder
-	b.WriteString(`# Written by dengine-up, which overwrites changes at the next start.
+	b.WriteString(ConfigHeader + `
 global
     maxconn 4096
     # Warn, instead of refusing to start, if the open file limit is too low for maxconn.

@@ -1,0 +1,52 @@
+package main_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestUsersCertificatesAreKept(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "dengine-node certs --out data/certs n3=10.0.0.3 && cp -r data/certs original")
+
+	// Without --tls they are not in the way, and that run must not make them the launcher's.
+	s.up("--nodes 1 --data-dir data")
+	s.run(0, "dengine-up down")
+
+	s.expect(1, startKept+" --tls", `would replace \S+/certs/n3/node.key`)
+	s.run(0, "diff -r original data/certs")
+}
+
+func TestLauncherRenewsItsOwnCertificates(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	start := fmt.Sprint(startKept, " --nodes 1 --tls --port-offset ", harness.LauncherOffset(t))
+	s.run(0, "mkdir -p data/certs/lb && touch data/certs/lb/notes.txt") // not in the way
+
+	// This run issues the certificates but fails before it saves the cluster.
+	s.expect(1, start+" --restore missing", "restore: ")
+	s.run(0, start+" && dengine-up down")
+
+	s.run(0, "rm data/certs/dengine-up.issued") // as in a directory from an earlier build
+	s.expect(0, start, "resumed cluster")
+}
+
+func TestUsersHAProxyConfigIsKept(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "mkdir data && echo '# mine' >data/haproxy.cfg")
+	s.run(0, "mkdir fake && ln -s /bin/sh fake/haproxy") // exits at once
+	start := fmt.Sprint("PATH=$PWD/fake:$PATH ", startKept, " --nodes 1 --lb haproxy --port-offset ", harness.LauncherOffset(t))
+
+	s.expect(1, start, `would replace \S+/haproxy.cfg`)
+	s.expect(0, "cat data/haproxy.cfg", "^# mine\n$")
+
+	// The first run writes the launcher's own file, and the second may replace it.
+	s.run(0, "rm data/haproxy.cfg")
+	for range 2 {
+		s.expect(1, start, "lb exited .*while starting")
+	}
+}
