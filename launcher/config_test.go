@@ -45,6 +45,22 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	}
 }
 
+// Another service may have a --tokens flag of its own, whose file would stop the balancer.
+func TestBalancerGetsOnlyDengineTokensFromNodeCommand(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "tokens")
+	cfg := Config{NodeCommand: "./server --tokens " + file}
+
+	for text, want := range map[string]string{"- - read:": file, `{"alice": "secret"}`: ""} {
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got := cfg.tokensFile(); got != want {
+			t.Errorf("tokensFile() for a file containing %q = %q, want %q", text, got, want)
+		}
+	}
+}
+
 func TestFindProgram(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -64,6 +64,17 @@ func TestResumeAcceptsMovedSettings(t *testing.T) {
 	}
 }
 
+func TestResumeIgnoresConfigFlagInUnchangedCommand(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "tokens"' >node.toml && touch base.toml`)
+	const command = " --node-cmd 'touch made.txt && dengine-node --config base.toml'" // made.txt exists only at the second start
+	s.up("--nodes 1 --data-dir data --node-arg=--config=node.toml" + command)
+	s.run(0, "dengine-up down")
+
+	s.expect(1, startKept+command, "--node-arg=--config=node.toml\n")
+}
+
 func TestResumeRefusesEmptyTokensSetting(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
