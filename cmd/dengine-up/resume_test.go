@@ -149,6 +149,52 @@ func TestLostMajoritySuggestsRecover(t *testing.T) {
 	s.expect(0, startKept, "3 nodes are ready")
 }
 
+func TestClusterResumesWithoutRemovedNode(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]string{"with its data": "true", "emptied": "rm -r data/n3/*"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSession(t)
+			s.up("--data-dir data")
+			s.run(0, "dengine-up stop n3 && dengine-up wait && dengine-node remove n3 --at data/n1 && dengine-up down")
+			s.run(0, prepare)
+
+			command := s.expect(0, startKept, `(?s)n3 was removed from the cluster.*add it again with: (.*?)\n2 nodes are ready`)
+			s.run(0, "test -f data/n3/node.json")
+			s.expect(0, command, "n3 has caught up and is now a voter")
+		})
+	}
+}
+
+func TestHintBringsBackNodeRemovedWhileRunning(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--data-dir data")
+	s.run(0, "dengine-up stop n3 && dengine-up wait && dengine-node remove n3 --at data/n1")
+
+	command := s.expect(1, "dengine-up add n3", "add it again with: (.*)")
+	s.expect(0, command, "n3 has caught up and is now a voter")
+}
+
+func TestReplacingMemberNeedsNoAdminSocket(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--data-dir data")
+	s.run(0, "rm data/n1/admin.sock")
+
+	s.expect(0, "dengine-up replace n2", "n2 has caught up and is now a voter")
+}
+
+// The leader refuses a removed name until the launcher has added it again.
+func TestGrowingClusterKeepsNodeWithRemovedName(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--data-dir data")
+	s.run(0, "dengine-up remove n3 && dengine-up down")
+
+	s.expect(0, startKept+" --nodes 3", "3 nodes are ready")
+}
+
 func TestStartupTimeoutPointsToKeptLogs(t *testing.T) {
 	t.Parallel()
 	command := fmt.Sprint(startKept, " --node-cmd 'sleep 1h' --wait 10ms --port-offset ", harness.LauncherOffset(t))

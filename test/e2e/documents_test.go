@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/google/go-cmp/cmp"
 )
@@ -36,6 +37,8 @@ func TestTroubleshootingGuideQuotesRealMessages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	source.WriteString(healthcheck.ReasonRemoved + "\n" + healthcheck.ReasonNotAdded) // shared with the launcher
 
 	_, table, _ := strings.Cut(string(doc), "\n## Messages\n")
 	messages := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(table, -1)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
@@ -57,7 +58,8 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 		name = plan.FreeNames(names)[0]
 	}
 	if slices.Contains(names, name) {
-		return "", reject("exists", "%s is already a member; start it with: %s start %s", name, c.cfg.Command, name)
+		return "", reject("exists", "%[1]s is already a member; start it with: %[2]s start %[1]s\n"+
+			"If it was removed with \"dengine-node remove\", add it again with: %[2]s replace %[1]s", name, c.cfg.Command)
 	}
 
 	p, err := plan.New(old.Options, slices.Sorted(slices.Values(append(names, name))))
@@ -105,6 +107,14 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 	if run, err := ch.Running(); err == nil {
 		s.add(c.stopRun(ch, run))
 	}
+
+	// The node may have been removed with "dengine-node remove". Don't ask about a node that everyone
+	// lists, because the request stalls for as long as the leader hangs.
+	if slices.ContainsFunc(c.monitor.Nodes(), func(n monitor.Node) bool { return n.Omits(ch.Name) }) {
+		if err := c.admit(c.ctx, ch.Name); err != nil {
+			return "", fmt.Errorf("replace %s: %w", ch.Name, err)
+		}
+	}
 	return s.startEmpty(ch)
 }
 
@@ -140,6 +150,40 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	if err != nil && !hasCode(err, admin.CodeNotAMember) {
 		return "", fmt.Errorf("remove %s: %w", name, err)
 	}
+	return c.dropNode(cause, ch)
+}
+
+// wasRemoved reports whether a leader has told n that it is no longer a member, as happens after
+// "dengine-node remove". Being absent from the member list is not enough, because nodes rejoin by
+// themselves after a recovery or restore. A refusal of a node in added is ignored, because it may
+// date from before we admitted that node.
+func wasRemoved(n monitor.Node, added []string) bool {
+	reason := n.Report.Reason
+	refused := strings.Contains(reason, healthcheck.ReasonNotAdded) && !slices.Contains(added, n.Name)
+	return refused || strings.Contains(reason, healthcheck.ReasonRemoved)
+}
+
+// dropRemoved calls dropNode for every node that was removed without the launcher's knowledge. The
+// caller must hold membersMu.
+func (c *Cluster) dropRemoved(added []string) error {
+	for _, n := range c.monitor.Nodes() {
+		if !wasRemoved(n, added) {
+			continue
+		}
+
+		s := &stepLog{cluster: c, cause: "resuming without " + n.Name, node: n.Name}
+		if _, err := c.dropNode(s.cause, c.child(n.Name)); err != nil {
+			return err
+		}
+		s.announce("add it again with: %s add %s", c.cfg.Command, n.Name)
+	}
+	return nil
+}
+
+// dropNode stops a node that is no longer a member and takes it out of the plan. Its data directory
+// is kept.
+func (c *Cluster) dropNode(cause string, ch *child) (string, error) {
+	name := ch.Name
 	s := &stepLog{cluster: c, cause: cause, node: name}
 	s.announce("%s was removed from the cluster", name)
 	if run, err := ch.Running(); err == nil {

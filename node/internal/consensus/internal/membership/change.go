@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/dengine/dengine/healthcheck"
 )
 
 // State is the leader's view of the cluster, from which it decides on the next membership change.
@@ -170,7 +172,7 @@ func (s State) checkMajorityWithout(m Server) error {
 func (s State) Admit(a Server) error {
 	named := s.Latest.Named(a.Name)
 	if len(named) == 0 && !s.NameAllowed(a.Name) {
-		return fmt.Errorf("%s is not a member, is not in the leader's settings and has not been added; run \"add\" first", a.Name)
+		return fmt.Errorf("%s is not a member, %s; run \"add\" first", a.Name, healthcheck.ReasonNotAdded)
 	}
 
 	for _, m := range named {

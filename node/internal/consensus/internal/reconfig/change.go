@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
@@ -267,9 +268,9 @@ func (r *Reconfigurer) checkRemoved(ctx context.Context) {
 			return
 		}
 
-		reason := fmt.Sprintf("it was removed from the cluster (reported by leader %s in term %d); stop it. "+
+		reason := fmt.Sprintf("%s (reported by leader %s in term %d); stop it. "+
 			"To rejoin, add %s, empty its data directory %s and restart it",
-			status.Name, status.Term, r.Joiner.Local.Name, dir)
+			healthcheck.ReasonRemoved, status.Name, status.Term, r.Joiner.Local.Name, dir)
 		if status.NameTaken {
 			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); "+
 				"delete this directory, or empty it to join as a new member",
