@@ -10,8 +10,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb"
+	"github.com/valyala/fasthttp"
 )
 
 func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
@@ -65,7 +68,7 @@ type pageUpdate struct {
 	Leader string
 	Nodes  []struct{ Name, State string }
 	Events []struct{ Kind, Node, From string }
-	Sample *struct{ Writes, Held int }
+	Sample *struct{ Reads, Writes, Held, Errors, Abandoned int }
 }
 
 // watchPage subscribes to the live page's event stream and returns a function that blocks until the
@@ -134,6 +137,74 @@ func TestStatusPageShowsFailover(t *testing.T) {
 
 	bal.stop()
 	<-bal.done // connected viewers must not delay shutdown
+}
+
+// A client that stops waiting has had no response, but cancelling a long poll is normal.
+func TestStatusPageCountsAbandonedRequests(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "n1")
+	n.update(func(r *healthcheck.Report) { r.Replica, r.Ready, r.Following = false, false, false })
+	bal := startBalancer(t, config(n))
+	next := watchPage(t, bal)
+
+	for _, request := range []string{"GET /kv/a?wait=30s", "GET /kv/a", "DELETE /kv/a"} {
+		c := dial(t, bal.Addr())
+		write(t, c, request+" HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		eventually(t, request+" to be held", func() bool { return bal.Status().Held.Now == 1 })
+		c.Close()
+		eventually(t, request+" to be dropped", func() bool { return bal.Status().Held.Now == 0 })
+	}
+
+	abandoned, failed := sumLosses(next, 3)
+	if abandoned != 2 {
+		t.Errorf("abandoned attempts = %d, want 2", abandoned)
+	}
+	if failed != 0 {
+		t.Errorf("failed requests = %d, want 0", failed)
+	}
+}
+
+// A write that has reached a hung leader succeeds once the leader resumes, but only a client that is
+// still waiting learns of that.
+func TestStatusPageCountsWriteAbandonedAtHungLeader(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "n1")
+	n.becomeLeader(1)
+	bal := startBalancer(t, slowReadConfig(n))
+	bal.waitForView(t, 1, "n1")
+	next := watchPage(t, bal)
+	hang := newGate(t)
+	n.setHandler(func(*fasthttp.RequestCtx) { hang.wait() })
+
+	patient := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
+	impatient := dial(t, bal.Addr())
+	write(t, impatient, "DELETE /kv/b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+	eventually(t, "both writes to reach the leader", func() bool { return hang.waiting.Load() == 2 })
+	impatient.Close()
+
+	for start := time.Now(); time.Since(start) < time.Second; {
+		next() // the hang lasts for at least one sample
+	}
+	hang.release()
+	await(t, patient)
+
+	if abandoned, _ := sumLosses(next, 2); abandoned != 1 {
+		t.Errorf("abandoned attempts = %d, want 1", abandoned)
+	}
+}
+
+// sumLosses adds up the page's samples until they cover the given number of requests. It then reads
+// one more, because the counters are not read at the same instant.
+func sumLosses(next func() pageUpdate, requests int) (abandoned, failed int) {
+	for done := false; !done; {
+		if s := next().Sample; s != nil {
+			done = requests <= 0
+			requests -= s.Reads + s.Writes
+			abandoned += s.Abandoned
+			failed += s.Errors
+		}
+	}
+	return abandoned, failed
 }
 
 // The page shows the id that a node reports, even if it was configured only by address. Learning

@@ -54,14 +54,15 @@ type node struct {
 // A sample summarises about one second of traffic. Durations are in milliseconds.
 //
 // In TCP mode it counts new connections instead of operations. Reads is then the number of
-// connections to replicas, Writes the number to the primary, and Errors the number that never
-// reached a backend.
+// connections to replicas, Writes the number to the primary, and Errors the number for which the
+// balancer found no backend.
 type sample struct {
 	At           int64   `json:"at"` // end of the sampling interval
 	Span         int64   `json:"span"`
 	Reads        uint64  `json:"reads"`
 	Writes       uint64  `json:"writes"`
-	Errors       uint64  `json:"errors"` // responses with status 5xx
+	Errors       uint64  `json:"errors"`    // responses with status 5xx
+	Abandoned    uint64  `json:"abandoned"` // attempts whose client stopped waiting
 	SlowestRead  float64 `json:"slowest_read"`
 	SlowestWrite float64 `json:"slowest_write"`
 	Held         uint64  `json:"held"`    // requests or TCP connections that waited for a backend
@@ -89,6 +90,7 @@ type counters struct {
 	slowest       [2]time.Duration // maximum since the previous snapshot
 	slow          [2]*traffic.Record
 	errors        uint64
+	abandoned     uint64
 	held, replays uint64
 }
 
@@ -113,6 +115,7 @@ func (h *history) addSample(cur counters) *sample {
 		Reads:        cur.operations[retry.Read] - prev.operations[retry.Read],
 		Writes:       cur.operations[retry.Write] - prev.operations[retry.Write],
 		Errors:       cur.errors - prev.errors,
+		Abandoned:    cur.abandoned - prev.abandoned,
 		Held:         cur.held - prev.held,
 		Replays:      cur.replays - prev.replays,
 		SlowestRead:  milliseconds(cur.slowest[retry.Read]),

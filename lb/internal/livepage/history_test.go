@@ -70,11 +70,11 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 func TestHistoryRecordsTrafficPerInterval(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
-	h := history{prev: counters{at: start, held: 1}}
-	cur := counters{at: start.Add(time.Second), held: 3, errors: 1}
+	h := history{prev: counters{at: start, held: 1, abandoned: 2}}
+	cur := counters{at: start.Add(time.Second), held: 3, errors: 1, abandoned: 5}
 	cur.operations[retry.Write], cur.slowest[retry.Write] = 4, 5*time.Millisecond
 
-	want := sample{At: cur.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
+	want := sample{At: cur.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, Abandoned: 3, SlowestWrite: 5, Held: 2}
 	if diff := cmp.Diff(want, *h.addSample(cur)); diff != "" {
 		t.Errorf("traffic sample mismatch (-want +got):\n%s", diff)
 	}

@@ -139,7 +139,7 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 // readCounters takes a snapshot of the balancer's counters.
 func (p *Page) readCounters(now time.Time) counters {
 	t := p.proxy.Traffic
-	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load()}
+	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load(), abandoned: t.Abandoned.Load()}
 	for class := range t.Responses {
 		c.operations[class] = t.Operations[class].Load()
 		c.errors += t.Responses[class][5].Load() // status 5xx
@@ -150,6 +150,7 @@ func (p *Page) readCounters(now time.Time) counters {
 		c.operations[retry.Read] = s.ToReplicas.Load()
 		c.operations[retry.Write] = s.ToPrimary.Load()
 		c.errors = s.Failed.Load()
+		c.abandoned = s.Abandoned.Load()
 	}
 	return c
 }

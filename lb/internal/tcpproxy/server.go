@@ -38,8 +38,9 @@ type Server struct {
 	Closed *prometheus.CounterVec // closed connections, by backend and reason
 
 	// Totals since startup. ToPrimary and ToReplicas count forwarded connections by the port they
-	// arrived on, and Failed counts those that never reached a backend.
-	ToPrimary, ToReplicas, Failed atomic.Uint64
+	// arrived on, Failed counts those that were turned away, and Abandoned those that the client
+	// closed while they were held.
+	ToPrimary, ToReplicas, Failed, Abandoned atomic.Uint64
 
 	ctx       context.Context   // cancelling it closes all connections
 	waiting   *connlimit.Shares // connections waiting for a backend or its first response
@@ -162,6 +163,8 @@ func (s *Server) serveConn(client *net.TCPConn, toReplica bool) {
 		reason = s.relay(l)
 	case reason == TooMany, reason == NoBackend:
 		s.Failed.Add(1)
+	case reason == ByClient:
+		s.Abandoned.Add(1)
 	}
 	s.Closed.WithLabelValues(backendName, reason).Inc()
 }

@@ -3,11 +3,11 @@ package traffic
 
 import (
 	"bytes"
-	"net"
 	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/prometheus/client_golang/prometheus"
@@ -35,6 +35,7 @@ type Traffic struct {
 	UnknownOutcomes  atomic.Uint64 // writes reported to the client as having an unknown outcome
 	UnansweredWrites atomic.Uint64 // writes that were ever in doubt, even if a replay resolved them
 	Replays          atomic.Uint64 // retries of writes in doubt
+	Abandoned        atomic.Uint64 // requests whose client disconnected, other than long polls
 	ReadFailovers    atomic.Uint64 // reads moved off a backend that could no longer serve them
 }
 
@@ -78,11 +79,14 @@ type Record struct {
 }
 
 // Finish counts and logs a completed request, given its headers and ID.
-func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte) {
+func (t *Traffic) Finish(r *Record, client *httpserver.Conn, head *http1.Head, id []byte) {
 	r.Took = time.Since(r.Start)
 	statusClass := r.Status / 100 // statuses outside 100-599 were rejected during parsing
 	if r.Status == StatusClientGone {
 		statusClass = 0
+	}
+	if r.wasAbandoned(client) {
+		t.Abandoned.Add(1)
 	}
 
 	t.Responses[r.Class][statusClass].Add(1)
@@ -110,6 +114,20 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 	if logged {
 		t.Access.write(r)
 	}
+}
+
+// minClientTimeout is the shortest timeout that we expect of a client. It spares faster requests a
+// system call in wasAbandoned.
+const minClientTimeout = 100 * time.Millisecond
+
+// wasAbandoned reports whether the client stopped waiting for the response, which is normal only for
+// a long poll. The status does not always tell, because a write that has reached a node runs to
+// completion. Unless the response is streamed, it has not been sent yet, so the client should still be there.
+func (r *Record) wasAbandoned(client *httpserver.Conn) bool {
+	if r.IsLongPoll || r.Streamed {
+		return false
+	}
+	return r.Status == StatusClientGone || (r.Took >= minClientTimeout && client.ClientGone())
 }
 
 // slowThreshold is the minimum duration for which Slowest returns a request's details.
