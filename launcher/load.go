@@ -50,7 +50,8 @@ var ErrInconsistent = errors.New("acknowledged writes were lost, duplicated or n
 
 // Load sends writes and reads, and prints the clients' statistics to out every second. At the end,
 // it verifies that every acknowledged write was applied exactly once and returns [ErrInconsistent]
-// if not. If l.Path is set, Load only requests that path.
+// if not. It also fails if every request did. If l.Path is set, Load only requests that path and
+// reports the responses, whatever they are.
 func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	if l.Path != "" {
 		u, err := url.ParseRequestURI(l.Path)
@@ -118,6 +119,9 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 
 	if !total.Consistent() {
 		return ErrInconsistent
+	}
+	if l.Path == "" && total.Errors > 0 && total.Errors == total.Requests {
+		return errors.New("every request failed, so nothing was checked")
 	}
 	return nil
 }

@@ -16,10 +16,11 @@ func (a *app) loadCommand() *cli.Command {
 		Name: "load", Category: "Testing", Usage: "send writes and reads and report what clients see", ArgsUsage: "[PATH]",
 		Description: `Runs until Ctrl-C and prints a line every second. Try killing, pausing or partitioning a node
 while it runs. At the end, load checks that every acknowledged write was applied exactly once
-and deletes its keys. The exit status is 1 if a write was lost or duplicated.
+and deletes its keys. The exit status is 1 if a write was lost or duplicated, or if every
+request failed. If the cluster requires a token, put the secret in DENGINE_TOKEN.
 
 Given a PATH such as /, load instead sends GET requests for that path and reports the response
-statuses. This works with any application run by --node-cmd.`,
+statuses, which do not affect the exit status. This works with any application run by --node-cmd.`,
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "writers", Value: l.Writers, Destination: &l.Writers,
 				Usage: "run `N` writers, each sending one request at a time"},
@@ -32,8 +33,7 @@ statuses. This works with any application run by --node-cmd.`,
 			&cli.StringFlag{Name: "at", Destination: &l.At,
 				Usage: "target another cluster's balancer or leader at `HOST:PORT`"},
 			&cli.StringFlag{Name: "certs", Destination: &l.Certs,
-				Usage: "connect to --at over TLS, trusting the ca.crt in `DIR`\n" +
-					"If the cluster requires a token, put the secret in DENGINE_TOKEN."},
+				Usage: "connect to --at over TLS, trusting the ca.crt in `DIR`"},
 		},
 		Action: interruptible(func(ctx context.Context, c *cli.Context) error {
 			if c.NArg() > 1 {
