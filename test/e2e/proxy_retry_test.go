@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -86,6 +87,26 @@ func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	}
 }
 
+// checkDeniedRetryHasNoOutcome verifies that the proxy does not pass on "not-applied" when a node
+// rejects the token of a retry. The first attempt may have been applied.
+func checkDeniedRetryHasNoOutcome(t *testing.T, proxy proxyConfig) {
+	t.Helper()
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
+	nodes := startFakeNodes(t, c)
+	frontend := "http://" + proxy.Start(t, c, repoRoot)
+
+	for _, status := range []int{http.StatusUnauthorized, http.StatusForbidden} {
+		nodes.reset()
+		resp := c.Do(http.MethodPut, fmt.Sprint(frontend, "/kv/x?deny=", status), "x", "Connection: close") // see closesClients
+		if resp.Status != status {
+			t.Errorf("status = %d, want %d", resp.Status, status)
+		}
+		if outcome := resp.Header.Get("Dengine-Outcome"); outcome != "" {
+			t.Errorf("a retry that got %d has the outcome %q, want none", status, outcome)
+		}
+	}
+}
+
 // checkDroppedRequests sends a write with each method, followed by a read. The nodes drop the first
 // attempt of every request.
 func checkDroppedRequests(t *testing.T, proxy proxyConfig, nodes *fakeNodes, client *http.Client, frontend string, keepAlive bool) {
@@ -150,7 +171,7 @@ func doRequest(client *http.Client, method, url string) (status int, outcome str
 
 // fakeNodes stands in for three nodes that all claim to be the leader, so any of them would accept
 // a retried write. They read the first request after each reset and then drop the connection.
-// Requests for /ready always succeed.
+// Requests for /ready always succeed, and those with ?deny=STATUS are rejected with that status.
 type fakeNodes struct {
 	mu   sync.Mutex
 	seen []string // method, path and Idempotency-Key of each request since the last reset
@@ -167,6 +188,10 @@ func startFakeNodes(t *testing.T, c *harness.Cluster) *fakeNodes {
 			_, _ = io.Copy(io.Discard, r.Body) // truncated bodies are fine
 			if r.URL.Path != "/ready" && f.record(r.Method+" "+r.URL.Path+r.Header.Get("Idempotency-Key")) {
 				panic(http.ErrAbortHandler) // drop the connection without responding
+			}
+			if status, err := strconv.Atoi(r.URL.Query().Get("deny")); err == nil {
+				w.Header().Set("Dengine-Outcome", "not-applied")
+				w.WriteHeader(status)
 			}
 		})
 	}

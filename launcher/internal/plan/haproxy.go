@@ -44,7 +44,7 @@ backend nodes
     http-request disable-l7-retry if is_large || !is_read !has_key
     http-request set-timeout server 30s if is_waiting || is_large || !is_read !has_key
     http-after-response set-header Dengine-Outcome unknown if !is_read { status 502:504 }
-    http-after-response del-header Dengine-Outcome if { status 200 }
+    http-after-response del-header Dengine-Outcome if { status 200 401 403 }
     balance roundrobin
     option allbackups
     option httpchk
