@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
+	"go.uber.org/zap"
 )
 
 func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
@@ -47,6 +48,34 @@ func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 		if _, err := os.Stat(filepath.Join(old, "node.json")); err != nil {
 			t.Errorf("the old data was not preserved: %v", err)
 		}
+	}
+}
+
+// A killed launcher leaves its temporary directory behind. If the user resumes that cluster with
+// --data-dir, later launchers must not clean it up.
+func TestReusedTemporaryDirectoryIsKept(t *testing.T) {
+	t.Parallel()
+	parent := t.TempDir()
+	reused := filepath.Join(parent, tempPrefix+"1")
+	if err := os.Mkdir(reused, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(reused, tempMarkerFile), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, path := range []string{reused, ""} { // the second run removes stale directories
+		dir, err := Open(path, parent, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := dir.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if _, err := os.Stat(reused); err != nil {
+		t.Errorf("a directory reused with --data-dir was removed: %v", err)
 	}
 }
 

@@ -2,12 +2,19 @@ package httpapi_test
 
 import (
 	"fmt"
+	"net/http"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
 )
 
 // startWithTokens starts a node with the given tokens, such as "shop read:shop/". It returns a
@@ -102,5 +109,40 @@ func TestDeduplicationSurvivesTokenRotation(t *testing.T) {
 		desc := fmt.Sprintf("PUT with token %d", i+1)
 		wantStatus(t, desc, resp, 200)
 		wantHeader(t, desc, resp, protocol.HeaderReplayed, replayed)
+	}
+}
+
+// Once TLS is required, a copy of the tokens file must not be enough to act as a balancer.
+func TestProofOfTokensFileOpensSessionOnlyIfTLSIsOptional(t *testing.T) {
+	t.Parallel()
+	file, _ := clustertest.TokensFile(t, "shop read: write:")
+	tokens, err := access.Open(file, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	dir := t.TempDir()
+	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+		t.Fatal(err)
+	}
+	store, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop()) // has no client certificate
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := &http.Client{
+		Timeout:   harness.WaitTimeout,
+		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: store.HostClient("localhost")},
+	}
+
+	for mode, want := range map[certs.Mode]int{certs.Both: http.StatusOK, certs.On: http.StatusUnauthorized} {
+		s := clustertest.StartSingle(t, func(c *engine.Config) {
+			c.Tokens, c.Certs, c.TLS = file, filepath.Join(dir, "n1"), string(mode)
+		})
+		resp, err := harness.Do(client, "POST", "https://"+s.Addr()+protocol.PathSession, "",
+			"Authorization: "+tokens.Proof(), protocol.HeaderSession+": "+protocol.NewSession)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantStatus(t, "opening a session with tls="+string(mode), resp, want)
 	}
 }
