@@ -107,7 +107,7 @@ func FuzzRaftRPC(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if hasHugeTimestamp(in) {
-			t.Skip("go-msgpack v2.1.5 preallocates up to 4 GiB for this timestamp; only authenticated peers can send one")
+			t.Skip("go-msgpack preallocates up to 4 GiB for this timestamp; only authenticated peers can send one")
 		}
 
 		conn := fuzzing.NewConn(bytes.Clone(in))
