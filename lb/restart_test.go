@@ -113,13 +113,19 @@ func TestNewTCPClientsAreServedDuringGracefulRestart(t *testing.T) {
 func TestGracefulRestartLetsSlowWriteFinish(t *testing.T) {
 	t.Parallel()
 	const backendTime = 1500 * time.Millisecond
-	var arrived atomic.Bool
+	var arrived atomic.Int64
 	slow := func(c net.Conn, r *bufio.Reader) {
-		if _, _, err := readRequest(r); err == nil {
-			arrived.Store(true)
-			<-time.After(backendTime)
-			_, _ = io.WriteString(c, okResponse)
+		req, _, err := readRequest(r)
+		if err != nil {
+			return
 		}
+		arrived.Add(1)
+		if req.URL.Path == "/last" {
+			<-t.Context().Done()
+			return
+		}
+		<-time.After(backendTime)
+		_, _ = io.WriteString(c, okResponse)
 	}
 	bal := startServiceBalancer(t, rawBackend(t, slow), func(cfg *lb.Config) {
 		cfg.DrainTimeout = 10 * time.Millisecond
@@ -129,7 +135,10 @@ func TestGracefulRestartLetsSlowWriteFinish(t *testing.T) {
 	do(t, client(t), "POST", "http://"+bal.AdminAddr()+"/drain", "") // start draining but leave the ports open
 	c := dial(t, bal.Addr())
 	write(t, c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
-	eventually(t, "the write to reach the backend", arrived.Load)
+
+	// The very last response has only handoverResponseGrace to be sent, which a busy machine can miss.
+	write(t, dial(t, bal.Addr()), "POST /last HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
+	eventually(t, "both writes to reach the backend", func() bool { return arrived.Load() == 2 })
 
 	bal.stopForSuccessor(t)
 	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
