@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 )
 
 const (
@@ -63,6 +64,7 @@ func TestResponseIsStreamedWhileClientUploads(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the test sends 160 MiB")
 	}
+	harness.RequireFullDuplexTCP(t)
 
 	withAndWithoutTLS(t, func(t *testing.T, start func(func(net.Conn, *bufio.Reader)) *testBalancer) {
 		const size = 40 << 20

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"bytes"
 	"errors"
 	"net"
 	"os"
@@ -82,6 +83,17 @@ func FUSEOutlivesUnmount(t T) bool {
 		t.Fatal(err)
 	}
 	return outlives
+}
+
+// RequireFullDuplexTCP skips the test under gVisor, where a connection can stall for good once its
+// buffers are full in both directions. That happens too rarely to probe for, so this looks for the
+// fixed build date that gVisor reports.
+func RequireFullDuplexTCP(t Skipper) {
+	t.Helper()
+	version, _ := os.ReadFile("/proc/version") // missing on macOS
+	if bytes.Contains(version, []byte("Sun Jan 10 15:06:54 PST 2016")) {
+		Skip(t, "this kernel can stall a TCP connection whose buffers are full in both directions")
+	}
 }
 
 // requireTCP skips the test unless probe returns true for a connected TCP socket.
