@@ -178,3 +178,27 @@ func TestLocalClusterWithTLSRejectsPlaintext(t *testing.T) {
 		})
 	}
 }
+
+// HAProxy must verify each node against the node's own name, whichever host the client asked for.
+// Before HAProxy 3.4, this passes even without the sni option.
+func TestHAProxyWithTLSServesEveryHostName(t *testing.T) {
+	t.Parallel()
+	if _, err := harness.LookPath("haproxy"); err != nil {
+		harness.Skip(t, err)
+	}
+
+	for _, balancer := range []string{"haproxy", "haproxy-plain"} {
+		t.Run(balancer, func(t *testing.T) {
+			t.Parallel()
+			u := startUpCluster(t, "--tls", "--nodes", "1", "--lb", balancer, "--allowed-hosts", "db.test")
+
+			for _, host := range []string{"localhost", "127.0.0.1", "db.test"} {
+				status := u.sh(u.Row("write") + " --silent --output /dev/null --write-out '%{http_code}' --header 'Host: " + host + "'")
+				if status != "200" {
+					t.Errorf("write to %s: status = %s, want 200", host, status)
+				}
+			}
+			u.Down()
+		})
+	}
+}

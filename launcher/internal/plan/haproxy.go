@@ -129,7 +129,8 @@ func writeServers(b *strings.Builder, p Plan, suffix, options string) {
 	for _, n := range p.Nodes {
 		tlsOptions := ""
 		if p.TLS {
-			tlsOptions = " ssl verify required ca-file certs/ca.crt verifyhost " + n.Name + ".node.dengine"
+			// Without sni, HAProxy 3.4 ignores verifyhost and verifies the node against the client's Host.
+			tlsOptions = fmt.Sprintf(" ssl verify required ca-file certs/ca.crt verifyhost %[1]s sni str(%[1]s)", n.Name+".node.dengine")
 		}
 		_, port, _ := net.SplitHostPort(n.Advertised.Health) // New only generates valid addresses
 		fmt.Fprintf(b, "    server %s%s %s%s check port %s%s\n", n.Name, suffix, n.Advertised.HTTP, tlsOptions, port, options)
