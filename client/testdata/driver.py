@@ -11,10 +11,14 @@ import socket
 import sys
 import threading
 import time
+import warnings
 from typing import Any, cast
 from urllib.parse import quote_plus, unquote_plus
 
 import dengine
+
+# Warnings are errors here, but some scenarios deliberately fork while the client's threads are running.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 logging.getLogger("dengine").setLevel(logging.ERROR)
 url, token, certs, timeout, consistency = sys.argv[1:]
