@@ -38,8 +38,10 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           cd dist
+          # Unpacking as root restores owners and modes, and an entry for "." would apply them to the target directory.
           for platform in */; do
-            tar --create --gzip --file "dengine-$GITHUB_REF_NAME-${platform%/}.tar.gz" licenses.txt --directory "$platform" .
+            tar --create --gzip --owner=0 --group=0 --mode=u=rwX,go=rX --file "dengine-$GITHUB_REF_NAME-${platform%/}.tar.gz" \
+              licenses.txt --directory "$platform" dengine-{node,lb,up}
           done
           sha256sum -- *.tar.gz *.deb *.rpm *.cdx.json licenses.txt >SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file ../CHANGELOG.md \
