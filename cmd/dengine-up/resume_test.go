@@ -200,3 +200,21 @@ func TestStartupTimeoutPointsToKeptLogs(t *testing.T) {
 	command := fmt.Sprint(startKept, " --node-cmd 'sleep 1h' --wait 10ms --port-offset ", harness.LauncherOffset(t))
 	newSession(t).expect(1, command, `the logs are in \S+/data/logs`)
 }
+
+// Plain HAProxy takes seconds to accept a leader that has already failed one of its checks.
+func TestPlainHAProxyIsNotStartedBeforeElection(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--lb none --data-dir data")
+	s.run(0, "dengine-up down && mkdir aside && mv data/n1 data/n2 aside")
+	s.run(0, "mkdir fake && ln -s /bin/sh fake/haproxy") // exits at once
+	start := "PATH=$PWD/fake:$PATH " + startKept + " --lb haproxy-plain"
+
+	// All three nodes respond, but they cannot elect a leader.
+	s.expect(1, start, "too many nodes have lost their data")
+	s.run(1, "test -e data/logs/lb.log")
+
+	s.run(0, "rm -r data/n1 data/n2 && mv aside/* data")
+	s.expect(1, start, "lb exited .*while starting")
+	s.run(0, "test -e data/logs/lb.log")
+}
