@@ -252,3 +252,15 @@ func TestNodeUsesDefaultPortsIfOnlyHostIsGiven(t *testing.T) {
 		t.Errorf("Open with a port number in Config.Cluster returned %v, want an error about the cluster setting", err)
 	}
 }
+
+// Unlike with /kv, it is up to the application whether its responses may be cached.
+func TestApplicationReadsGetNoDefaultCacheControl(t *testing.T) {
+	t.Parallel()
+	_, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("GET /a", func(*node.Tx, http.ResponseWriter, *http.Request) {})
+	})
+
+	resp := send(t, "GET", url+"/a")
+	wantStatus(t, "GET", resp, 200)
+	wantHeader(t, "GET", resp, "Cache-Control", "")
+}
