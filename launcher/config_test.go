@@ -5,9 +5,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestInvalidConfigIsRejected(t *testing.T) {
@@ -58,6 +60,28 @@ func TestBalancerGetsOnlyDengineTokensFromNodeCommand(t *testing.T) {
 		if got := cfg.tokensFile(); got != want {
 			t.Errorf("tokensFile() for a file containing %q = %q, want %q", text, got, want)
 		}
+	}
+}
+
+// Opening a pipe that has no writer blocks, as does reading /dev/stdin on a terminal.
+func TestPipesInNodeCommandAreNotRead(t *testing.T) {
+	t.Parallel()
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, flag := range []string{"--tokens", "--config"} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+			cfg := Config{NodeCommand: "./server " + flag + " " + pipe}
+			result := make(chan string, 1)
+			go func() { result <- cfg.tokensFile() }()
+
+			if got := harness.Receive(t, "tokensFile to return", result); got != "" {
+				t.Errorf("tokensFile() = %q, want none", got)
+			}
+		})
 	}
 }
 
