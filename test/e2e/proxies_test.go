@@ -96,6 +96,7 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			proxy.skipIfMissing(t)
 			if proxy.retriesWrites {
 				t.Run("writes are only retried with an idempotency key", func(t *testing.T) { checkWritesRetriedSafely(t, proxy) })
+				t.Run("a client's own idempotency key is kept", func(t *testing.T) { checkClientKeyIsKept(t, proxy) })
 				t.Run("a denied retry is not reported as not applied", func(t *testing.T) { checkDeniedRetryHasNoOutcome(t, proxy) })
 			} else {
 				t.Run("writes are sent once", func(t *testing.T) { checkWritesNotRetried(t, proxy) })

@@ -87,6 +87,23 @@ func checkWritesRetriedSafely(t *testing.T, proxy proxyConfig) {
 	}
 }
 
+// checkClientKeyIsKept verifies that every attempt carries the client's own idempotency key.
+// Replacing the key would let that client's retry be applied a second time.
+func checkClientKeyIsKept(t *testing.T, proxy proxyConfig) {
+	t.Helper()
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
+	nodes := startFakeNodes(t, c)
+	url := "http://" + proxy.Start(t, c, repoRoot) + "/kv/x"
+
+	const key = "mine"
+	c.Do(http.MethodPut, url, "x", "Idempotency-Key: "+key, "Connection: close") // see closesClients
+
+	const attempt = "PUT /kv/x" + key
+	if diff := cmp.Diff([]string{attempt, attempt}, nodes.reset()); diff != "" {
+		t.Errorf("requests received by the nodes (-want +got):\n%s", diff)
+	}
+}
+
 // checkDeniedRetryHasNoOutcome verifies that the proxy does not pass on "not-applied" when a node
 // rejects the token of a retry. The first attempt may have been applied.
 func checkDeniedRetryHasNoOutcome(t *testing.T, proxy proxyConfig) {
