@@ -3,7 +3,9 @@ package chaos
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -20,6 +22,10 @@ type defect struct {
 	faults     []nemesis.Fault // faults that expose the bug
 	detectedBy []string
 }
+
+// earlyAckEnv makes a leader commit entries that no other node has. If it is then deposed rather
+// than killed, as can happen on a busy machine, it exits with a log conflict.
+const earlyAckEnv = "DENGINE_FAULT_EARLY_ACK=1"
 
 // nodeDefects returns the general defects. The deduplication workload does not read data, so it can
 // only detect nodes that fail to deduplicate.
@@ -42,7 +48,7 @@ func nodeDefects(t *testing.T) []defect {
 	return []defect{
 		{"stale reads", "DENGINE_FAULT_STALE_READS=1", faultsNamed(t, "two-way"), detectsData},
 		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", faultsNamed(t, "kill-all"), detectsData},
-		{"acknowledged before it is committed", "DENGINE_FAULT_EARLY_ACK=1", faultsNamed(t, "kill"), detectsData},
+		{"acknowledged before it is committed", earlyAckEnv, faultsNamed(t, "kill"), detectsData},
 		{"deduplication ids are forgotten", "DENGINE_FAULT_NO_DEDUPLICATION=1", faultsNamed(t, "pause"), detectsDuplicates},
 	}
 }
@@ -108,6 +114,9 @@ func (d defect) runUntilDetected(t *testing.T, load workload.Profile) string {
 			p.Kill()
 		}
 
+		if hasLogConflict(c) && d.env != earlyAckEnv {
+			t.Errorf("a node exited with a log conflict, which deliberate bug %q does not explain", d.name)
+		}
 		if row.Verdict != Passed {
 			return fmt.Sprintf("round %d of %d operations: %s", n+1, row.Operations, row.Verdict)
 		}
@@ -115,6 +124,34 @@ func (d defect) runUntilDetected(t *testing.T, load workload.Profile) string {
 
 	t.Errorf("deliberate bug %q was not detected in %d rounds", d.name, maxDetectionRounds)
 	return ""
+}
+
+// hasLogConflict reports whether a node has rejected its data directory because of a log conflict.
+func hasLogConflict(c *harness.Cluster) bool {
+	return slices.ContainsFunc(c.Nodes, func(p *harness.Process) bool {
+		return strings.Contains(p.Log(), filepath.Base(p.Dir)+": "+nemesis.LogConflict)
+	})
+}
+
+// A node with a log conflict refuses to start again, so the round must fail without waiting for it.
+func TestChaosRoundFailsIfLogsConflict(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{
+		Relays: true, Faults: true, Bank: true, NodeEnv: []string{earlyAckEnv}, NodeArgs: linearizable.NodeArgs(),
+	})
+
+	// The first partition usually causes a conflict, which ends the round.
+	row := Run(t, c, Setup{
+		Reads: linearizable, Faults: faultsNamed(t, "leader-alone"), Duration: 30 * time.Second,
+		Seed: seed, Load: lightLoad(), EvidenceDir: t.TempDir(),
+	})
+
+	if !hasLogConflict(c) {
+		t.Errorf("%d partitions caused no log conflict", row.Faults)
+	}
+	if row.Verdict == Passed {
+		t.Error("the round passed, want it to fail")
+	}
 }
 
 // The deduplication workload must actually see sessions expire and their writes rejected.

@@ -153,21 +153,13 @@ func TestExtraGoroutinesOnNewLeaderAreNotALeak(t *testing.T) {
 func TestLeakInRealProcessIsDetected(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
-	watch := func(onPoll func(samples int)) (notes, failure string) {
-		t.Helper()
-		d := startLeakDetector(c, 20*time.Millisecond)
-		defer d.stop()
-		harness.Eventually(t, "enough samples", func() error {
-			if n := sampleCount(d, "lb"); n < minSamples {
-				onPoll(n)
-				return fmt.Errorf("only %d samples so far", n)
-			}
-			return nil
-		})
-		return d.analyze()
-	}
 
-	notes, failure := watch(func(int) {})
+	idle := startLeakDetector(c, 20*time.Millisecond)
+	t.Cleanup(idle.stop)
+	harness.Until(t, "there are enough samples", func() bool { return sampleCount(idle, "lb") >= minSamples })
+	idle.stop()
+
+	notes, failure := idle.analyze()
 	if failure != "" {
 		t.Errorf("leak report for an idle cluster = %q, want none", failure)
 	}
@@ -176,8 +168,10 @@ func TestLeakInRealProcessIsDetected(t *testing.T) {
 		t.Errorf("resource usage summary = %q, want nonzero values for every resource", notes)
 	}
 
+	// Take these samples ourselves, so that they cannot get ahead of the connections.
+	leaking := new(leakDetector)
 	opened := 0
-	notes, failure = watch(func(samples int) {
+	for samples := range minSamples {
 		// The medians are 20 samples apart, so they differ by three times the tolerance however
 		// fast the machine is. Starting halfway keeps us below the per-client limit of about 200
 		// connections under ulimit -n 1024.
@@ -188,12 +182,31 @@ func TestLeakInRealProcessIsDetected(t *testing.T) {
 			}
 			t.Cleanup(func() { conn.Close() })
 		}
-	})
 
+		leaking.addSample(c.LB.Name, c.LB.PID(), waitForSample(c, c.LB, opened))
+		leaking.addSample(c.Nodes[0].Name, c.Nodes[0].PID(), waitForSample(c, c.Nodes[0], 0))
+	}
+
+	notes, failure = leaking.analyze()
 	t.Logf("usage with open connections: %s", notes)
 	wantContains(t, "leak report", failure, "lb, ")
 	wantContains(t, "leak report", failure, "open files")
 	if strings.Contains(failure, "n1") {
 		t.Errorf("leak report = %q, want no mention of n1 because only the balancer leaks", failure)
 	}
+}
+
+// waitForSample returns a sample in which p has at least minFiles open files.
+func waitForSample(c *harness.Cluster, p *harness.Process, minFiles int) (s sample) {
+	c.T.Helper()
+	harness.Eventually(c.T, "a sample from "+p.Name, func() (err error) {
+		if s, err = c.Metrics(p, sampleTimeout); err != nil {
+			return err
+		}
+		if files := int(s["process_open_fds"]); files < minFiles {
+			return fmt.Errorf("%d open files, want at least %d", files, minFiles)
+		}
+		return nil
+	})
+	return s
 }

@@ -229,15 +229,30 @@ func (c *Cluster) restartExited() error {
 }
 
 // waitUntilHealthy waits until every node is a running member and the cluster is serving requests.
+// It gives up once a log conflict has been recorded as a finding, since that node cannot start again.
 func (c *Cluster) waitUntilHealthy() {
 	c.T.Helper()
 	harness.Eventually(c.T, "a healthy cluster", func() error {
 		if err := c.restartExited(); err != nil {
 			return err
 		}
+		if c.foundConflict() {
+			return nil
+		}
+
 		c.WaitReady()
 		return c.verifyMembership(c.members())
 	})
+}
+
+// LogConflict is part of the last log line of a node whose log has diverged from the leader's.
+const LogConflict = "the log conflicts with the leader's"
+
+// foundConflict reports whether the findings include a node that exited with LogConflict.
+func (c *Cluster) foundConflict() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(c.findings, func(f string) bool { return strings.Contains(f, LogConflict) })
 }
 
 // addFinding records a problem that no fault explains.

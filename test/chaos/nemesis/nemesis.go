@@ -268,7 +268,8 @@ const (
 )
 
 // RunFaults repeatedly injects and heals faults for the given duration, then waits for the cluster
-// to become healthy. Events are timestamped using now.
+// to become healthy. It returns early, with a finding, if a node exits with LogConflict. Events are
+// timestamped using now.
 //
 // A single fault is always injected into a healthy cluster. Multiple faults run independently and
 // overlap at random, with a pause after each burst for the cluster to recover.
@@ -298,6 +299,10 @@ func (c *Cluster) RunFaults(faults []Fault, duration time.Duration, seed uint64,
 
 	for end := time.Now().Add(duration); time.Now().Before(end); {
 		c.waitUntilHealthy()
+		if c.foundConflict() {
+			return
+		}
+
 		until := time.Now()
 		if len(faults) > 1 {
 			until = until.Add(min(burstDuration, time.Until(end)))
