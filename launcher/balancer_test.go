@@ -64,6 +64,30 @@ func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 	wantCleanedUp(t, c.cfg, pids(s))
 }
 
+// HAProxy sends writes to any node that it has not checked yet, even one that is no longer running.
+func TestPlainHAProxyHasFoundLeaderWhenClusterIsReady(t *testing.T) {
+	t.Parallel()
+	if _, err := harness.LookPath("haproxy"); err != nil {
+		harness.Skip(t, err)
+	}
+
+	c := startCluster(t, func(cfg *launcher.Config) {
+		cfg.Balancer = "haproxy-plain"
+		cfg.NodeArgs = []string{"--heartbeat-timeout=2s"} // keep the leader on a busy machine
+	})
+	s := c.status()
+
+	for range s.Nodes {
+		resp, err := harness.Do(http.DefaultClient, "PUT", "http://"+s.Balancer.HTTP+"/kv/a", "x")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := resp.Header.Get("Dengine-Node"); got != s.Leader {
+			t.Errorf("write was routed to %q (status %d), want leader %s", got, resp.Status, s.Leader)
+		}
+	}
+}
+
 func TestClusterRunsWithoutBalancer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })

@@ -9,6 +9,10 @@ import (
 // ConfigHeader is the first line of a generated configuration file. A file without it is the user's.
 const ConfigHeader = "# Written by dengine-up, which overwrites changes at the next start."
 
+// PathLeaderFound returns 200 on plain HAProxy's admin port once writes go to exactly one node.
+// HAProxy sends writes to every node that it has not checked yet.
+const PathLeaderFound = "/leader-found"
+
 // tunedHAProxy mirrors deploy/proxies/haproxy.cfg; see the comments there for details. It spreads
 // requests across all nodes and uses an Idempotency-Key to retry writes.
 const tunedHAProxy = `    tune.bufsize 131072
@@ -120,6 +124,10 @@ frontend admin
     stats enable
     stats uri /
 `, p.Balancer.Admin+certificate, writesBackend)
+	if p.BalancerKind == PlainHAProxy {
+		// Any request that this rule lets through gets the stats page.
+		fmt.Fprintf(&b, "    http-request return status 503 if { path %s } !{ nbsrv(leader) eq 1 }\n", PathLeaderFound)
+	}
 	return b.String()
 }
 
