@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -157,5 +158,24 @@ func TestCertsCommandRejectsDashAsOutputDirectory(t *testing.T) {
 	t.Parallel()
 	if _, err := pipeThrough(t, "", "certs", "--out", "-", "n1=127.0.0.1"); err == nil {
 		t.Error("certs --out - succeeded, want an error")
+	}
+}
+
+func TestOnlyMemberWhoseNameSortsFirstMayRestore(t *testing.T) {
+	t.Parallel()
+	for name, wantErr := range map[string]string{
+		"n10":   "",
+		"n9":    "restore on n10 only", // listed first
+		"n1":    "restore on n10 only", // sorts first, but is not an initial member
+		"check": "",                    // not a member
+	} {
+		cfg := consensus.Config{
+			Name:           name,
+			DataDir:        "data",
+			InitialCluster: []consensus.Member{{Name: "n9"}, {Name: "n10"}, {Name: "n11"}},
+			FutureMembers:  []consensus.Member{{Name: "n1"}},
+		}
+		checkError(t, "restore on "+name, checkRestoreTarget(cfg, false, false), wantErr)
+		checkError(t, "restore --copy on "+name, checkRestoreTarget(cfg, true, false), wantErr)
 	}
 }
