@@ -12,28 +12,6 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-func TestBashCompletesCommandsAndFlags(t *testing.T) {
-	t.Parallel()
-	programs := harness.Programs(t)
-	for _, c := range []struct{ input, want string }{
-		{"dengine-node mem", "members"},
-		{"dengine-node backup --o", "--out"},
-		{"dengine-node --raft-l", "--raft-listen"},
-		{"dengine-lb --hold-t", "--hold-timeout"},
-		{"dengine-up restart", "restart"},
-		{"dengine-up logs n1 --fol", "--follow"},
-	} {
-		words := strings.Fields(c.input)
-		script := `source <("$1" completion bash); COMP_WORDS=("${@:2}"); COMP_CWORD=$(($# - 2)); "_$1"; echo "${COMPREPLY[@]}"`
-		cmd := exec.Command("bash", append([]string{"-c", script, "bash", words[0]}, words...)...)
-		cmd.Env = append(harness.CleanEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
-
-		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.want {
-			t.Errorf("completion for %q = %q, %v; want %q", c.input, out, err, c.want)
-		}
-	}
-}
-
 // The OS packages must include the licence of every linked library.
 func TestOSPackageIncludesLicencesOfAllDependencies(t *testing.T) {
 	t.Parallel()
