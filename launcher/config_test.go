@@ -31,6 +31,14 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 		{func(c *Config) { c.Grace = 0 }, "grace 0s"},
 		{func(c *Config) { c.Balancer = "nginx" }, `balancer "nginx"`},
 		{func(c *Config) { c.LogLevel = "loud" }, `log level "loud"`},
+		{
+			func(c *Config) { c.NodeCommand, c.PrimaryPath, c.Balancer = "./server", "/primary", "haproxy" },
+			"only works with dengine nodes",
+		},
+		{
+			func(c *Config) { c.NodeCommand, c.PrimaryPath, c.Balancer = "./server", "/leads", "haproxy-plain" },
+			"to check /leads, use --lb dengine",
+		},
 	} {
 		cfg := DefaultConfig()
 		tc.modify(&cfg)

@@ -76,3 +76,33 @@ func TestLogsCommandPrintsAndFollowsProcessOutput(t *testing.T) {
 		t.Errorf("Logs after the cluster stopped = %v, want nil", err)
 	}
 }
+
+// Plain HAProxy starts after the first election, and the logs are most useful if that never happens.
+func TestLogsCommandWorksBeforeBalancerStarts(t *testing.T) {
+	t.Parallel()
+	if _, err := harness.LookPath("haproxy"); err != nil {
+		harness.Skip(t, err)
+	}
+
+	cfg := newConfig(t)
+	cfg.Nodes = 1
+	cfg.Balancer = "haproxy-plain"
+	cfg.NodeArgs = []string{"--initial-cluster-state=existing"} // the node waits for a cluster that doesn't exist
+	launch(t, cfg)
+
+	var out bytes.Buffer
+	harness.Until(t, "the node's log explains what it is waiting for", func() bool {
+		err := launcher.Logs(t.Context(), cfg, &out, "n1", 100, false)
+		return err == nil && strings.Contains(out.String(), "waiting for a node that has data")
+	})
+
+	out.Reset()
+	if err := launcher.Logs(t.Context(), cfg, &out, "", 100, false); err != nil {
+		t.Errorf("Logs for all processes: %v", err)
+	}
+	wantContains(t, "combined logs", out.String(), "waiting for a node that has data")
+
+	if err := launcher.Logs(t.Context(), cfg, &out, "lb", 100, false); err != nil {
+		t.Errorf("Logs for the balancer: %v", err)
+	}
+}

@@ -121,6 +121,42 @@ func TestWritesReachLeaderOfThirdPartyService(t *testing.T) {
 	}
 }
 
+// Our HAProxy configuration relies on followers to forward writes, which only dengine nodes are known
+// to do. The plain configuration sends them to the leader.
+func TestOnlyPlainHAProxyRunsInFrontOfThirdPartyService(t *testing.T) {
+	t.Parallel()
+	if _, err := harness.LookPath("haproxy"); err != nil {
+		harness.Skip(t, err)
+	}
+	command := "health={health}; export LEADER_PATH=/primary; " +
+		os.Args[0] + " web ${health#*:} & " + os.Args[0] + " web $PORT & wait"
+
+	cfg := newConfig(t)
+	cfg.NodeCommand = command
+	cfg.Balancer = "haproxy"
+	wantError(t, "Run with --lb haproxy", launch(t, cfg).wait(), "only works with dengine nodes", "use --lb dengine")
+	wantCleanedUp(t, cfg, nil)
+
+	for _, primaryPath := range []string{"", "/primary"} {
+		c := startCluster(t, func(cfg *launcher.Config) {
+			cfg.NodeCommand = command
+			cfg.Balancer = "haproxy-plain"
+			cfg.PrimaryPath = primaryPath
+		})
+		s := c.status()
+
+		for range s.Nodes {
+			resp, err := harness.Do(http.DefaultClient, "PUT", "http://"+s.Balancer.HTTP+"/primary", "")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if resp.Status != http.StatusOK { // followers respond with 503
+				t.Errorf("primary path %q: status of a write = %d, want 200 from the leader", primaryPath, resp.Status)
+			}
+		}
+	}
+}
+
 // If the program does not serve /primary, startup fails immediately instead of waiting for the
 // --wait timeout.
 func TestStartupFailsFastIfAppHasNoLeaderEndpoint(t *testing.T) {
