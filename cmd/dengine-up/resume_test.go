@@ -207,14 +207,14 @@ func TestPlainHAProxyIsNotStartedBeforeElection(t *testing.T) {
 	s := newSession(t)
 	s.up("--lb none --data-dir data")
 	s.run(0, "dengine-up down && mkdir aside && mv data/n1 data/n2 aside")
-	s.run(0, "mkdir fake && ln -s /bin/sh fake/haproxy") // exits at once
+	s.run(0, "mkdir fake && ln -s /bin/sh fake/haproxy") // logs an error and exits at once
 	start := "PATH=$PWD/fake:$PATH " + startKept + " --lb haproxy-plain"
 
 	// All three nodes respond, but they cannot elect a leader.
 	s.expect(1, start, "too many nodes have lost their data")
-	s.run(1, "test -e data/logs/lb.log")
+	s.run(1, "test -s data/logs/lb.log")
 
 	s.run(0, "rm -r data/n1 data/n2 && mv aside/* data")
 	s.expect(1, start, "lb exited .*while starting")
-	s.run(0, "test -e data/logs/lb.log")
+	s.run(0, "test -s data/logs/lb.log")
 }
