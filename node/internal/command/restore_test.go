@@ -9,8 +9,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/consensus"
@@ -136,6 +138,53 @@ func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestInterruptedRestoreOrRecoveryChangesNothing(t *testing.T) {
+	saved := filepath.Join(t.TempDir(), "backup")
+	if err := os.WriteFile(saved, []byte(`{"key":"a","value":"1"}`+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n := newSingleNode(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	wantNoChange := func(args ...string) {
+		t.Helper()
+		identity := filepath.Join(n.dir, "node.json")
+		before, _ := os.ReadFile(identity) // missing until a restore succeeds
+
+		err := run(ctx, slices.Concat([]string{"dengine-node"}, args, n.flags), io.Discard, io.Discard, nil)
+
+		if got, want := fmt.Sprint(err), "nothing was changed"; got != want {
+			t.Errorf("%q: error = %q, want %q", args, got, want)
+		}
+		if after, _ := os.ReadFile(identity); !bytes.Equal(before, after) {
+			t.Errorf("%q created a new cluster", args)
+		}
+	}
+
+	wantNoChange("restore", saved)
+	wantNoChange("restore", "--copy", saved)
+	mustPipeThrough(t, "", append([]string{"restore", saved}, n.flags...)...)
+	wantNoChange("recover", "--yes")
+}
+
+func TestConfirmationPromptCanBeInterrupted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		if got := readLine(ctx, strings.NewReader("yes\n")); got != "yes" {
+			t.Errorf("answer = %q, want yes", got)
+		}
+
+		silent, _ := io.Pipe()
+		defer silent.Close()
+		cancel()
+		if got := readLine(ctx, silent); got != "" {
+			t.Errorf("answer after an interrupt = %q, want none", got)
+		}
+	})
 }
 
 func TestDoctorCommandTreatsDashAsStdinOrStdout(t *testing.T) {

@@ -56,7 +56,7 @@ func withoutHeader(jsonBackup string) string {
 func restoreCluster(t *testing.T, n int, backup []byte, configure ...func(*engine.Config)) *cluster {
 	t.Helper()
 	c := newCluster(t, n, append(configure, clustertest.Timeouts10s)...)
-	if _, err := recovery.Restore(c.Configs[0], bytes.NewReader(backup), clustertest.QuietLogger(t)); err != nil {
+	if _, err := recovery.Restore(t.Context(), c.Configs[0], bytes.NewReader(backup), clustertest.QuietLogger(t)); err != nil {
 		t.Fatal(err)
 	}
 	return c
@@ -271,7 +271,7 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 	cfg := newCluster(t, 1).Configs[0]
 	wantRejected := func(what string, backup []byte) {
 		t.Helper()
-		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.QuietLogger(t)); !errors.Is(err, recovery.ErrBadBackup) {
+		if _, err := recovery.Restore(t.Context(), cfg, bytes.NewReader(backup), clustertest.QuietLogger(t)); !errors.Is(err, recovery.ErrBadBackup) {
 			t.Errorf("%s: Restore error = %v, want ErrBadBackup", what, err)
 		}
 	}
@@ -299,11 +299,11 @@ func TestCorruptBackupIsRejected(t *testing.T) {
 	}
 	wantRejected("unrelated JSON", []byte(`{"name":"a"}`))
 
-	if _, err := recovery.Restore(cfg, bytes.NewReader(jsonBackup), clustertest.QuietLogger(t)); err != nil {
+	if _, err := recovery.Restore(t.Context(), cfg, bytes.NewReader(jsonBackup), clustertest.QuietLogger(t)); err != nil {
 		t.Errorf("restoring a valid backup after several corrupt ones failed: %v", err)
 	}
 
-	_, err := recovery.Restore(cfg, bytes.NewReader(valid), clustertest.QuietLogger(t))
+	_, err := recovery.Restore(t.Context(), cfg, bytes.NewReader(valid), clustertest.QuietLogger(t))
 	wantErrorContains(t, "Restore into a non-empty directory", err, "already in use by a node")
 }
 

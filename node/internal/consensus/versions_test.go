@@ -104,7 +104,7 @@ func TestDataDirInUnknownFormatIsRejected(t *testing.T) {
 
 			_, openErr := clustertest.Open(cfg, nil)
 			_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-			_, restoreErr := recovery.Restore(cfg, bytes.NewReader(storedBackup(t)), nil)
+			_, restoreErr := recovery.Restore(t.Context(), cfg, bytes.NewReader(storedBackup(t)), nil)
 
 			for op, err := range map[string]error{"Open": openErr, "OpenSurvivor": recoverErr, "Restore": restoreErr} {
 				wantErrorContains(t, op, err, "dengine-node backup --format json", "dengine-node restore")
