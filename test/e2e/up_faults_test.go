@@ -98,6 +98,23 @@ func TestLocalClusterHidesLeaderFailuresFromClients(t *testing.T) {
 	u.Down()
 }
 
+func TestReplacedNodeIsNotReportedAsCaughtUpWhileCutOff(t *testing.T) {
+	t.Parallel()
+	harness.RequireAddress(t, "127.0.0.2")
+	u := startUpCluster(t, "--faults")
+	u.run("partition n3")
+
+	out := u.run("replace n3")
+
+	if !strings.Contains(out, "it is cut off") {
+		t.Errorf("replace printed %q, want it to say that the node is cut off", out)
+	}
+	if strings.Contains(out, "has caught up") {
+		t.Errorf("replace printed %q, want no claim that the node has caught up", out)
+	}
+	u.Down()
+}
+
 // The demo must show that no requests fail and no writes are lost behind dengine-lb.
 func TestDemoCommandReportsNoFailedRequests(t *testing.T) {
 	t.Parallel()
