@@ -170,6 +170,22 @@ func TestInterruptedRestoreOrRecoveryChangesNothing(t *testing.T) {
 	wantNoChange("recover", "--yes")
 }
 
+func TestInterruptedRestoreIsNotSentToRunningNode(t *testing.T) {
+	t.Parallel()
+	src, err := os.Open(os.DevNull)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer src.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	dir := t.TempDir()
+	err = restoreViaNode(ctx, admin.NewClient(dir, nil), dir, src, false, io.Discard)
+
+	checkError(t, "interrupted restore", err, "nothing was changed")
+}
+
 func TestConfirmationPromptCanBeInterrupted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -61,7 +61,7 @@ func TestRunningClusterIsDetectedWithoutValidCertificates(t *testing.T) {
 	} {
 		cfg.Certs = path
 		wantErrorIs(t, "Restore with "+name+" certificates", tryRestore(t, cfg, saved), recovery.ErrMemberRunning)
-		wantErrorContains(t, "Recover with "+name+" certificates", tryRecover(t, cfg), "check that the certificates are valid")
+		wantErrorContains(t, "Recover with "+name+" certificates", tryRecover(t, cfg), "needs --config and valid certificates")
 	}
 
 	c.Stop(1)

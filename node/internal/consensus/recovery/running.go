@@ -73,7 +73,7 @@ func runningError(nodes []runningNode) error {
 		names = append(names, cmp.Or(n.Name, "the node")+" at "+n.addr)
 		if n.queryErr != nil && hint == "" {
 			hint = fmt.Sprintf("\nCould not ask the node at %s whether it has data (%v). "+
-				"It uses TLS, so pass --config and check that the certificates are valid", n.addr, n.queryErr)
+				"It uses TLS, so this command needs --config and valid certificates.", n.addr, n.queryErr)
 		}
 	}
 
