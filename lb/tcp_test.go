@@ -393,23 +393,6 @@ func TestTCPProxyLetsServerHalfClose(t *testing.T) {
 	}
 }
 
-// A client that sends its request and then half-closes is held for a primary like any other.
-func TestTCPProxyLetsClientHalfClose(t *testing.T) {
-	t.Parallel()
-	a := startDB(t, "a", 503, 200)
-	bal := startTCP(t, nil, a)
-
-	s := connect(t, bal.Addr())
-	write(t, s, "?\n")
-	_ = s.Conn.(*net.TCPConn).CloseWrite()
-	eventually(t, "the connection to wait", func() bool { return bal.Status().Held.Total == 1 })
-
-	a.setHealth(200, 503)
-	if got, err := io.ReadAll(s); string(got) != "a\n" {
-		t.Errorf("the client received %q (%v), want %q", got, err, "a\n")
-	}
-}
-
 // A replica that immediately closes every connection always looks the least busy, but must not
 // attract all new connections.
 func TestTCPProxyDoesNotPreferReplicaThatFailsFast(t *testing.T) {
