@@ -19,6 +19,7 @@ import (
 //	>Z     the node has verified that Z is the cluster's successor
 //	!a,b   the cluster has a leader, and its members are a and b
 //	?a,b   the cluster has no leader, and its members are a and b
+//	?-     the node has only just joined, and lists no members
 //
 // The members default to a, b and c. A bare "ADDRESS=" is a node that is failing its checks.
 func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
@@ -49,6 +50,10 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 		"recovered, the others return": {"a b c", []string{
 			"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z",
 		}},
+		"recovered while a node was joining": {"a b c", []string{
+			"a=X! b=X! c=X! -> X", "late: a= b=X?- c= -> X", "late: a= b= c= -> X", "late: a=Z<X!a b= c= -> Z",
+		}},
+		"copy appears while a node is joining": {"a b c d", []string{"a=X! b=X! c=X! -> X", "late: b=X?- d=D<X!d -> X"}},
 		"recovered twice": {"a b c", []string{
 			"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W",
 		}},
@@ -151,7 +156,7 @@ func parseReport(text string) nodeReport {
 
 	members := "a,b,c"
 	if i := strings.IndexAny(text, "!?"); i >= 0 && i < len(text)-1 {
-		members = text[i+1:]
+		members = strings.TrimPrefix(text[i+1:], "-")
 	}
 	hasLeader := strings.Contains(text, "!")
 	text, _, _ = strings.Cut(strings.Replace(text, "?", "!", 1), "!")
@@ -165,7 +170,7 @@ func parseReport(text string) nodeReport {
 	if hasGeneration {
 		r.Generation, _ = strconv.ParseUint(generation, 10, 64)
 	}
-	for m := range strings.SplitSeq(members, ",") {
+	for m := range strings.FieldsFuncSeq(members, func(r rune) bool { return r == ',' }) {
 		r.Members = append(r.Members, healthcheck.Member{ID: m, HTTP: m, Health: m + "h", Raft: fmt.Sprint(m, ":9081")})
 	}
 	return nodeReport{testAddr(addr), r}
