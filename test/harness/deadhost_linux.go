@@ -86,11 +86,8 @@ func (p *Process) replaceListener(old int) error {
 // blackhole configures a TCP socket to drop all incoming packets, never time out, and send a reset
 // when it is closed.
 func blackhole(fd int) error {
-	// Packets are sent with a TTL of 64, so requiring a higher one drops them all. Unlike a socket
-	// filter, this works without root.
-	const maxTTL = 255
 	return errors.Join(
-		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, maxTTL),
+		dropPackets(fd),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0),
 		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0),
 		unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}),

@@ -53,6 +53,12 @@ func RequireUnsentLimit(t Skipper) {
 	})
 }
 
+// RequirePacketLoss skips the test unless the kernel supports DropPackets.
+func RequirePacketLoss(t Skipper) {
+	t.Helper()
+	requireTCP(t, "drop a connection's packets on request (IP_MINTTL)", canDropPackets)
+}
+
 // RequireHolePunching skips the test unless the file system that contains dir can deallocate part
 // of a file.
 func RequireHolePunching(t Skipper, dir string) {

@@ -63,6 +63,21 @@ func reportsArrivalTimes(fd int) bool {
 	return false
 }
 
+// dropPackets makes a TCP socket drop all incoming packets.
+func dropPackets(fd int) error {
+	// Packets are sent with a TTL of 64, so requiring a higher one drops them all. Unlike a socket
+	// filter, this works without root.
+	const maxTTL = 255
+	return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, maxTTL)
+}
+
+// canDropPackets reports whether dropPackets has any effect. It reads the option, because a kernel may
+// accept and ignore it.
+func canDropPackets(fd int) bool {
+	_, err := unix.GetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL)
+	return err == nil
+}
+
 func punchHole(f *os.File) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, 4096)
 }

@@ -35,5 +35,7 @@ func mountTmpfs(_, _ string) error             { return errors.ErrUnsupported }
 func remountTmpfs(_, _ string) error           { return errors.ErrUnsupported }
 func (*Process) blackholeSockets() error       { return errors.ErrUnsupported }
 func reportsArrivalTimes(int) bool             { return false }
+func dropPackets(int) error                    { return errors.ErrUnsupported }
+func canDropPackets(int) bool                  { return false }
 func punchHole(*os.File) error                 { return errors.ErrUnsupported }
 func fuseOutlivesUnmount(string) (bool, error) { return false, nil }

@@ -1,6 +1,11 @@
 package routing
 
-import "testing"
+import (
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+)
 
 func TestBackendIsNoLongerMarkedHungOnceItResponds(t *testing.T) {
 	t.Parallel()
@@ -22,4 +27,29 @@ func TestBackendIsNoLongerMarkedHungOnceItResponds(t *testing.T) {
 
 	o.RecordResponse()
 	wantHung(false)
+}
+
+func TestBackendIsAnsweringOnlyShortlyAfterACheck(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var be Backend
+		check := func(when string, want bool) {
+			t.Helper()
+			if got := be.isAnswering(); got != want {
+				t.Errorf("%s: isAnswering() = %t, want %t", when, got, want)
+			}
+		}
+		check("before the first check", false)
+
+		be.trackResponsiveness(nil)
+		time.Sleep(time.Second)
+		check("a second after an answer", true)
+
+		time.Sleep(time.Second)
+		check("while a check is waiting for a long timeout", false)
+
+		be.trackResponsiveness(nil)
+		be.trackResponsiveness(os.ErrDeadlineExceeded)
+		check("after a check has timed out", false)
+	})
 }
