@@ -98,7 +98,7 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 				t.Run("writes are only retried with an idempotency key", func(t *testing.T) { checkWritesRetriedSafely(t, proxy) })
 				t.Run("our clients' reads need no idempotency key", func(t *testing.T) { checkClientReadsNeedNoKey(t, proxy) })
 				t.Run("a client's own idempotency key is kept", func(t *testing.T) { checkClientKeyIsKept(t, proxy) })
-				t.Run("a denied retry is not reported as not applied", func(t *testing.T) { checkDeniedRetryHasNoOutcome(t, proxy) })
+				t.Run("a denied retry is not reported as not applied", func(t *testing.T) { checkDeniedRetryIsInDoubt(t, proxy) })
 				t.Run("an abandoned write is not retried", func(t *testing.T) { checkAbandonedWriteNotRetried(t, proxy) })
 				t.Run("an application's 400 is kept", func(t *testing.T) { checkBadRequestIsKept(t, proxy) })
 			} else {
