@@ -1,12 +1,16 @@
 package e2e
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
@@ -80,4 +84,61 @@ func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 			recipe.run()
 		})
 	}
+}
+
+// People copy these programs, and a watch that dies in the background leaves them with stale values.
+func TestDocumentedWatchesResumeAfterRejection(t *testing.T) {
+	t.Parallel()
+	python, err := harness.LookPath("python3")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+
+	adapt := strings.NewReplacer(
+		"8000", "0", // shop.py's port
+		// The README's programs would exit immediately.
+		`print("serve requests here, which read", flags)`, "thread.join()",
+		`print(await db.add("visits"))`, "await follower",
+	)
+	for _, path := range []string{"docs/guides/recipes.md", "client/python/README.md"} {
+		text, err := os.ReadFile(filepath.Join(repoRoot, path))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		programs := 0
+		for _, block := range codeBlockRE.FindAllStringSubmatch(string(text), -1) {
+			if strings.Contains(block[2], "db.watch(") {
+				programs++
+				t.Run(filepath.Base(path), func(t *testing.T) { checkWatchResumes(t, python, adapt.Replace(block[2])) })
+			}
+		}
+		if programs == 0 {
+			t.Errorf("%s has no program with a watch", path)
+		}
+	}
+}
+
+// checkWatchResumes verifies that a Python program logs a rejected watch request and sends another.
+func checkWatchResumes(t *testing.T, python, program string) {
+	t.Parallel()
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		requests.Add(1)
+		w.WriteHeader(http.StatusUnauthorized)
+		_, _ = io.WriteString(w, `{"error":"unauthorized","message":"unknown token"}`)
+	}))
+	t.Cleanup(server.Close)
+
+	var stderr harness.Buffer
+	cmd := exec.CommandContext(t.Context(), python, "-B", "-c", program)
+	cmd.Env = append(harness.CleanEnv(t.TempDir()), "DENGINE_URL="+server.URL, "PYTHONPATH=../../client/python")
+	cmd.Stderr = io.MultiWriter(&stderr, t.Output())
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+
+	harness.Until(t, "the error is logged", func() bool { return strings.Contains(stderr.String(), "unknown token") })
+	harness.Until(t, "the watch resumes", func() bool { return requests.Load() > 1 })
 }
