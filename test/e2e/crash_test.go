@@ -123,7 +123,10 @@ func TestKilledLeaderIsReplaced(t *testing.T) {
 			if elections < 1 || elections > 1+hasty {
 				return fmt.Errorf("crash triggered %d elections, want 1 plus at most %d hasty ones", elections, hasty)
 			}
-			if maxTerm := term + 1 + uint64(hasty); next > maxTerm {
+
+			// A hasty election can split the vote, which costs two terms: its own, and the one that
+			// Transport.EndCandidacy uses to turn the candidate back into a follower.
+			if maxTerm := term + 1 + 2*uint64(hasty); next > maxTerm {
 				return fmt.Errorf("new term = %d, want at most %d", next, maxTerm)
 			}
 			return nil
