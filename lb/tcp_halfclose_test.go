@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
@@ -70,7 +71,10 @@ func (bal *testBalancer) waitForHeldTotal(t *testing.T, n uint64) {
 // The primary must be the first database.
 func startFullTCP(t *testing.T, gate *acceptGate, dbs ...*fakeDB) (bal *testBalancer, first dbSession) {
 	t.Helper()
-	bal = startTCP(t, func(cfg *lb.Config) { cfg.Open, cfg.BackendConns = gate.listen, 1 }, dbs...)
+	bal = startTCP(t, func(cfg *lb.Config) {
+		cfg.Open, cfg.BackendConns = gate.listen, 1
+		cfg.Checks.Interval = 10 * time.Millisecond
+	}, dbs...)
 	bal.waitForView(t, len(dbs), dbs[0].name)
 
 	first = connect(t, bal.Addr())
@@ -90,6 +94,30 @@ func TestTCPProxyServesHalfClosedClientWithoutFailover(t *testing.T) {
 		bal.waitForHeldTotal(t, 1)
 		_ = first.Close()
 		wantEqual(t, "response", s.readAll(), "a\n")
+	})
+
+	t.Run("after a change to a replica wakes the connection", func(t *testing.T) {
+		t.Parallel()
+		a, b := startDB(t, "a", 200, 503), startDB(t, "b", 503, 200)
+
+		// The half-close has to come within 0.1 s, which can take several tries on a busy machine.
+		eventually(t, "the client to be served", func() bool {
+			b.setHealth(503, 200)
+			bal, first := startFullTCP(t, new(acceptGate), a, b)
+			defer bal.stop()
+
+			s := connect(t, bal.Addr())
+			write(t, s, "?\n")
+			bal.waitForHeldTotal(t, 1)
+			b.setHealth(503, 503)
+			bal.waitForView(t, 1, "a")
+			seen := a.checks.Load()
+			eventually(t, "two more health checks", func() bool { return a.checks.Load() >= seen+2 })
+
+			s.halfClose(t)
+			_ = first.Close()
+			return s.readAll() == "a\n"
+		})
 	})
 
 	// After a restart under systemd, the balancer accepts the queued connections before its first check.
@@ -165,7 +193,7 @@ func TestTCPProxyDropsClientThatClosesAfterWaiting(t *testing.T) {
 	write(t, s, "?\n")
 	bal.waitForHeldTotal(t, 1)
 	seen := a.checks.Load()
-	eventually(t, "a second of health checks", func() bool { return a.checks.Load() >= seen+20 })
+	eventually(t, "a second of health checks", func() bool { return a.checks.Load() >= seen+100 })
 
 	s.halfClose(t)
 	eventually(t, "the client to be dropped", func() bool { return bal.Status().Clients.Open == 1 })
