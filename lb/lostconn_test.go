@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -52,7 +53,11 @@ func TestUnacknowledgedDataAloneDoesNotResetConnection(t *testing.T) {
 	harness.RequirePacketLoss(t)
 	for name, configure := range map[string]func(t *testing.T, addr string) lb.Config{
 		// The server's accept queue may be full.
-		"another service": func(t *testing.T, addr string) lb.Config { return serviceConfig(t, addr) },
+		"another service": func(t *testing.T, addr string) lb.Config {
+			cfg := serviceConfig(t, addr)
+			cfg.Backends[0].Health = startFlappingPrimary(t)
+			return cfg
+		},
 
 		// The whole network may be down, and the connection can survive that.
 		"node with no recent check": func(t *testing.T, addr string) lb.Config {
@@ -67,7 +72,7 @@ func TestUnacknowledgedDataAloneDoesNotResetConnection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cfg := configure(t, startForgetfulBackend(t))
-			cfg.BackendTimeout = 5 * time.Second // a reset would come after 4 s
+			cfg.BackendTimeout = 6 * time.Second // a reset would come after 4 s
 			bal := startBalancer(t, cfg)
 
 			// A slow dial can leave a spare connection in the pool, so continue until one is reused.
@@ -79,6 +84,18 @@ func TestUnacknowledgedDataAloneDoesNotResetConnection(t *testing.T) {
 			wantError(t, resp, 504, "backend_timeout")
 		})
 	}
+}
+
+// startFlappingPrimary starts a health server whose role changes with every check, and returns its
+// address. The balancer ignores a service's unchanged results, so they don't count as recent answers.
+func startFlappingPrimary(t *testing.T) string {
+	t.Helper()
+	var checks atomic.Int64
+	return startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+		if string(ctx.Path()) == healthcheck.PathReplica || checks.Add(1)%2 == 0 {
+			ctx.SetStatusCode(503)
+		}
+	}}, nil)
 }
 
 // startForgetfulBackend starts a server that answers one request per connection and then drops that

@@ -30,6 +30,11 @@ func TestConnectionIsLostOnlyIfNoOutageExplainsIt(t *testing.T) {
 			reachable:   "yy--yyyy",
 			lost:        "--------",
 		},
+		"outage without backoff, because of ICMP errors": {
+			retransmits: "014790",
+			reachable:   "yyy-yy",
+			lost:        "------",
+		},
 		"forgotten during an outage": {
 			retransmits: "02334445",
 			reachable:   "yy--yyyy",

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"os"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +48,9 @@ func TestBackendIsAnsweringOnlyShortlyAfterACheck(t *testing.T) {
 
 		time.Sleep(time.Second)
 		check("while a check is waiting for a long timeout", false)
+
+		be.trackResponsiveness(syscall.ECONNREFUSED)
+		check("after a check was refused", false)
 
 		be.trackResponsiveness(nil)
 		be.trackResponsiveness(os.ErrDeadlineExceeded)
