@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"crypto/rand"
 	"errors"
 	"io"
 	"net"
@@ -8,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/network/sock"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -59,23 +61,13 @@ func TestConnectionIsLostOnlyIfNoOutageExplainsIt(t *testing.T) {
 func TestLostConnectionIsResetAndIdleOnesAreClosed(t *testing.T) {
 	t.Parallel()
 	harness.RequirePacketLoss(t)
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-
-	p := newTestPool(ln.Addr().String(), testLimits(3))
+	p, ln := newListeningPool(t)
 	lost, busy, idle := mustGet(t, p), mustGet(t, p), mustGet(t, p)
-	defer p.Abort()
 	p.Put(idle)
 
 	// Drop the acknowledgements rather than the data, so that the backend sees how the connection ends.
 	server := acceptPeer(t, ln, lost)
-	harness.DropPackets(t, lost.Conn.Conn)
-	if _, err := io.WriteString(lost, "request"); err != nil {
-		t.Fatal(err)
-	}
+	stall(t, lost)
 	harness.Until(t, "the connection is reset", func() bool { return p.ResetLost(true) == 1 })
 
 	_ = server.SetDeadline(time.Now().Add(harness.WaitTimeout))
@@ -88,6 +80,99 @@ func TestLostConnectionIsResetAndIdleOnesAreClosed(t *testing.T) {
 	if _, err := io.WriteString(busy, "request"); err != nil {
 		t.Errorf("write to a healthy connection that is in use: %v", err)
 	}
+}
+
+func TestOnlyOlderWorkingConnectionDelaysReset(t *testing.T) {
+	t.Parallel()
+	harness.RequirePacketLoss(t)
+
+	t.Run("older", func(t *testing.T) {
+		t.Parallel()
+		if testing.Short() {
+			t.Skip("the kernel takes half a minute to retransmit seven times")
+		}
+		p, _ := newListeningPool(t)
+		working, stalled := mustGet(t, p), mustGet(t, p)
+		working.opened = working.opened.Add(-time.Minute)
+		stall(t, stalled)
+
+		// One more retransmission can fall between our count and the sweep's.
+		if got := retransmitsUntilReset(t, p, stalled, working); got < maxCongestedRetransmits-1 {
+			t.Errorf("reset after %d retransmissions, want %d", got, maxCongestedRetransmits)
+		}
+	})
+
+	t.Run("newer", func(t *testing.T) {
+		t.Parallel()
+		p, _ := newListeningPool(t)
+		stalled := mustGet(t, p)
+		stall(t, stalled)
+		working := mustGet(t, p)
+
+		if got := retransmitsUntilReset(t, p, stalled, working); got >= maxCongestedRetransmits-1 {
+			t.Errorf("reset after %d retransmissions, want %d", got, maxRetransmits)
+		}
+	})
+}
+
+// Data that the local firewall drops stays unsent, as it does behind a full window. Filling the
+// window doesn't need root.
+func TestConnectionWithUnsentDataIsLostOnlyIfProbesGoUnanswered(t *testing.T) {
+	t.Parallel()
+	harness.RequirePacketLoss(t)
+	p, _ := newListeningPool(t)
+	lost, slow := mustGet(t, p), mustGet(t, p)
+	slow.opened = time.Now().Add(time.Hour) // don't let it delay the reset
+
+	for _, conn := range []*Conn{slow, lost} {
+		socket := conn.Conn.Conn
+		_ = socket.SetWriteDeadline(time.Now().Add(500 * time.Millisecond))
+		_, _ = io.Copy(socket, rand.Reader) // until the deadline, because the backend doesn't read
+	}
+	harness.DropPackets(t, lost.Conn.Conn)
+
+	harness.Until(t, "a connection is reset", func() bool { return p.ResetLost(true) > 0 })
+	if sock.IsClosed(slow.Conn.Conn) {
+		t.Error("reset the connection to a backend that is only slow to read")
+	}
+}
+
+// newListeningPool returns a pool of up to three connections, and the listener that they lead to.
+func newListeningPool(t *testing.T) (*Pool, net.Listener) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = ln.Close() })
+
+	p := newTestPool(ln.Addr().String(), testLimits(3))
+	t.Cleanup(func() { p.Abort() })
+	return p, ln
+}
+
+// stall sends data that is never acknowledged, and waits for the first retransmission.
+func stall(t *testing.T, conn *Conn) {
+	t.Helper()
+	harness.DropPackets(t, conn.Conn.Conn)
+	if _, err := io.WriteString(conn, "request"); err != nil {
+		t.Fatal(err)
+	}
+	harness.Until(t, "the data is retransmitted", func() bool { return sock.Retransmits(conn.Conn.Conn) > 0 })
+}
+
+// retransmitsUntilReset keeps sending on working until stalled is reset, and returns the last count
+// of stalled's retransmissions.
+func retransmitsUntilReset(t *testing.T, p *Pool, stalled, working *Conn) (retransmits int) {
+	t.Helper()
+	harness.Until(t, "the connection is reset", func() bool {
+		if _, err := io.WriteString(working, "x"); err != nil {
+			t.Fatal(err)
+		}
+		retransmits = sock.Retransmits(stalled.Conn.Conn)
+		return p.ResetLost(true) > 0
+	})
+	return retransmits
 }
 
 // acceptPeer returns the other end of conn. It need not be the first in the queue, because the pool
