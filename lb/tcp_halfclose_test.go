@@ -198,3 +198,32 @@ func TestTCPProxyDropsClientThatClosesAfterWaiting(t *testing.T) {
 	s.halfClose(t)
 	eventually(t, "the client to be dropped", func() bool { return bal.Status().Clients.Open == 1 })
 }
+
+func TestTCPProxyWarnsWhenItDiscardsData(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		data     string
+		warnings int
+	}{
+		"command":                    {"?\n", 3}, // the rest are summarised
+		"nothing":                    {"", 0},
+		"PostgreSQL startup message": {"\x00\x00\x00\x08\x00\x03\x00\x00", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			replica := startDB(t, "a", 503, 200)
+			cfg := config()
+			cfg.TCP = true
+			cfg.Backends = []lb.Backend{{HTTP: replica.addr, Health: replica.health}}
+			bal, logs := startWithLogs(t, cfg)
+
+			for range 5 {
+				s := connect(t, bal.Addr())
+				write(t, s, tt.data)
+				s.halfClose(t)
+				s.readAll()
+			}
+			wantEqual(t, "warnings", logs.FilterMessageSnippet("discarded data").Len(), tt.warnings)
+		})
+	}
+}
