@@ -1,5 +1,6 @@
 # A Prometheus configuration for three nodes and a balancer, using the addresses in docs/operating/install.md.
 # The alerts and the dashboard rely on these job names and the "cluster" label.
+# If you already run Prometheus, copy only the rule file and the two jobs, since "global" affects all of your jobs.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

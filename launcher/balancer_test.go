@@ -47,14 +47,12 @@ func TestHAProxyServesWritesAfterFailover(t *testing.T) {
 		return resp.StatusCode == http.StatusOK
 	})
 
-	// HAProxy may have retried a batch, so it must not claim that a rejected write was never applied.
-	resp, err := harness.Do(http.DefaultClient, "POST", "http://"+s.Balancer.HTTP+"/kv/batch", `{"writes":[{}]}`)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got := resp.Header.Get("Dengine-Outcome"); got != "" {
-		t.Errorf("batch response from HAProxy has Dengine-Outcome %q (status %d), want no such header", got, resp.Status)
-	}
+	// Once HAProxy stops trying the dead node, it passes on the outcome of the first attempt.
+	// checkDeniedRetryIsInDoubt in test/e2e covers retries.
+	harness.Until(t, "a batch reports that its rejected write was not applied", func() bool {
+		resp, err := harness.Do(http.DefaultClient, "POST", "http://"+s.Balancer.HTTP+"/kv/batch", `{"writes":[{}]}`)
+		return err == nil && resp.Header.Get("Dengine-Outcome") == "not-applied"
+	})
 
 	c.do("restart", "lb")
 	c.cancel()

@@ -87,6 +87,16 @@ const (
 	testdata = repoRoot + "/testdata"
 )
 
+// readRepoFile returns the contents of a file, given its path from the repository root.
+func readRepoFile(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(repoRoot, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
 // Run each sample configuration and verify the claims that docs/guides/balancers.md makes about it.
 func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 	t.Parallel()
@@ -123,6 +133,27 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			}
 			checkFailover(c, proxy, frontend)
 		})
+	}
+}
+
+// Some servers, such as Hono, reject a request that has no Host.
+func TestPlainHAProxySendsHostWithChecks(t *testing.T) {
+	t.Parallel()
+	proxy := proxyConfigs[slices.IndexFunc(proxyConfigs, func(p proxyConfig) bool { return p.Name == "haproxy-plain" })]
+	proxy.skipIfMissing(t)
+
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
+	hosts := make(chan string, 1)
+	serve(t, c.Nodes[0].Health, func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case hosts <- r.Host:
+		default:
+		}
+	})
+	proxy.Start(t, c, repoRoot)
+
+	if got := harness.Receive(t, "a health check", hosts); got != "localhost" {
+		t.Errorf("Host = %q, want localhost", got)
 	}
 }
 
