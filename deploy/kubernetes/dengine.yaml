@@ -196,8 +196,8 @@ spec:
   selector:
     matchLabels: {app: dengine, component: lb}
 ---
-# Other pods can reach only the client port and the nodes' health port. To scrape the balancers,
-# open port 8088 to your monitoring system only: without tokens, anyone who can reach it can stop a balancer.
+# Other pods in this namespace can reach only the client port and the nodes' health port. To admit clients or
+# monitoring from other namespaces, see docs/operating/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -209,6 +209,8 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app: dengine}
-    - ports:
+    - from:
+        - podSelector: {} # every pod in this namespace
+      ports:
         - port: 8080
         - port: 10001

@@ -20,5 +20,6 @@ for unit in *.service; do
 	install -D -m 644 "$unit" "$root/usr/lib/systemd/system/$unit"
 done
 install -D -m 644 logrotate "$root/etc/logrotate.d/dengine"
+install -D -m 644 needrestart.conf "$root/etc/needrestart/conf.d/dengine.conf"
 ./documents.sh "$root/usr/share/doc/dengine"
 ./licenses.sh >"$root/usr/share/doc/dengine/copyright"

@@ -16,8 +16,10 @@ description: |-
 contents:
   - {src: "${ROOT}/usr", dst: /usr, type: tree, expand: true}
   - {src: "${ROOT}/etc/logrotate.d/dengine", dst: /etc/logrotate.d/dengine, type: config|noreplace, expand: true}
+  - {src: "${ROOT}/etc/needrestart/conf.d/dengine.conf", dst: /etc/needrestart/conf.d/dengine.conf, type: config|noreplace, expand: true}
   - {dst: /etc/dengine, type: dir, file_info: {mode: 0755}}
-  - {dst: /etc/dengine/certs, type: dir, file_info: {mode: 0750}}
+  # rpm resets the owner at every upgrade, and running services must still be able to reload their certificates.
+  - {dst: /etc/dengine/certs, type: dir, file_info: {mode: 0750, owner: dengine, group: dengine}}
 
 scripts:
   preinstall: deploy/package/preinstall.sh
