@@ -155,8 +155,20 @@ func TestOperations(t *testing.T) {
 		"docs/operating/maintenance.md", "docs/operating/recovery.md")
 	doc.hosts = startHosts(t, doc.programs)
 	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
+	doc.hosts.run("n1", "nft add table inet users_own")
 	doc.run()
+
+	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
 	checkFirewall(t, doc.hosts)
+	checkAllowedHosts(doc.hosts)
+}
+
+// checkAllowedHosts verifies that every HTTP port accepts its host's name, but not a web page's.
+func checkAllowedHosts(h *hosts) {
+	for _, url := range []string{"lb:8080/kv/colour", "lb:8088/status", "n1:8081/kv/colour", "n1:10001/status"} {
+		h.run("desk", "curl --fail "+url)
+		h.run("desk", "curl -H 'Host: evil.example' "+url+" | grep host_not_allowed")
+	}
 }
 
 // checkFirewall verifies that an outside address cannot connect to any node or balancer port. It
