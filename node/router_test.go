@@ -13,6 +13,8 @@ import (
 
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 func TestRouterSharesTransactionOfItsRoute(t *testing.T) {
@@ -76,6 +78,74 @@ func TestUpdateIsRejectedInsideHandler(t *testing.T) {
 	}
 	if err := harness.Receive(t, "the OnCommit callback", afterCommit); err != nil {
 		t.Errorf("Update in an OnCommit callback: %v", err)
+	}
+}
+
+func TestSeparateReadIsRejectedOnlyInsideWriteHandler(t *testing.T) {
+	t.Parallel()
+	errRan := errors.New("the function ran") // also ends a Watch
+	for name, method := range map[string]func(*node.Node, context.Context, func(*node.Tx) error) error{
+		"View":  (*node.Node).View,
+		"Watch": (*node.Node).Watch,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			core, logs := observer.New(zap.WarnLevel)
+			results := make(chan error, 3)
+			_, url := startNode(t, node.Config{Log: zap.New(core)}, func(n *node.Node) {
+				read := func(r *http.Request) {
+					results <- method(n, r.Context(), func(*node.Tx) error { return errRan })
+				}
+				n.HandleTx("GET /", func(_ *node.Tx, _ http.ResponseWriter, r *http.Request) { read(r) })
+				n.HandleTx("POST /", func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
+					read(r)
+					tx.OnCommit(func() { read(r) })
+				}, func(next http.Handler) http.Handler {
+					return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						read(r)
+						next.ServeHTTP(w, r)
+					})
+				})
+			})
+			wantResult := func(where string, want error) {
+				t.Helper()
+				if err := harness.Receive(t, where, results); !errors.Is(err, want) {
+					t.Errorf("in %s: error = %v, want %q", where, err, want)
+				}
+			}
+
+			wantStatus(t, "GET", send(t, "GET", url), 200)
+			wantResult("a GET handler", errRan)
+
+			wantStatus(t, "POST", send(t, "POST", url), 200)
+			wantResult("middleware", errRan)
+			wantResult("a POST handler", node.ErrInvalid)
+			wantResult("an OnCommit callback", errRan)
+
+			if got := logs.FilterMessageSnippet("refused a read").Len(); got != 1 {
+				t.Errorf("logged %d refusals, want 1", got)
+			}
+		})
+	}
+}
+
+func TestWithUserWarnsOnlyInsideHandler(t *testing.T) {
+	t.Parallel()
+	authenticate := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { next.ServeHTTP(w, node.WithUser(r, "ada")) })
+	}
+	core, logs := observer.New(zap.WarnLevel)
+	_, url := startNode(t, node.Config{Log: zap.New(core)}, func(n *node.Node) {
+		n.HandleTx("/outside", func(*node.Tx, http.ResponseWriter, *http.Request) {}, authenticate)
+		n.HandleTx("/inside", func(_ *node.Tx, _ http.ResponseWriter, r *http.Request) { node.WithUser(r, "ada") })
+	})
+
+	for path, want := range map[string]int{"/outside": 0, "/inside": 1} {
+		logs.TakeAll()
+		wantStatus(t, path, send(t, "POST", url+path), 200)
+		if got := logs.FilterMessageSnippet("WithUser has no effect").Len(); got != want {
+			t.Errorf("%s: logged %d warnings, want %d", path, got, want)
+		}
 	}
 }
 

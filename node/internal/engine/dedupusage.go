@@ -26,7 +26,8 @@ func (t Table) Advice() (consequence, fix string) {
 	switch t {
 	case TableKeys:
 		return "From 75% full, the client with the most keys gets 503 idempotency_share_exceeded for each write with a new Idempotency-Key.",
-			"Send fewer writes with an Idempotency-Key, lower idempotency_window, or give the nodes more memory."
+			"Send fewer writes with an Idempotency-Key, or give the nodes more memory. " +
+				"You can also lower idempotency_window, but it must outlast every client's retries, or a write can be applied twice."
 	case TableSessions:
 		return "At 100%, a newly started balancer cannot open a session, so it cannot retry writes after a failover.",
 			"Make sure that applications close their sessions, or run fewer balancers."
