@@ -3,6 +3,8 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -63,4 +65,28 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	waitForOutput("d-0", "members", "run restore on d-0")
 	h.run("d-0", "dengine-node restore <backup")
 	waitForOutput("other", "kv get colour", "blue")
+}
+
+// Each host behind a round-robin name would take it for its own, and start a separate cluster.
+func TestNewNodeRefusesNameThatItSharesWithAnotherHost(t *testing.T) {
+	t.Parallel()
+	h := &hosts{t: t, all: harness.StartHosts(t, "", map[string]string{"db": "10.0.0.1"})}
+	program := filepath.Join(harness.Programs(t), "dengine-node")
+	if out, err := exec.Command("cp", program, h.get("db").Path("/tmp")).CombinedOutput(); err != nil {
+		t.Fatalf("copy the program: %v\n%s", err, out)
+	}
+	h.writeFileOnAll("/tmp/member/node.json", "{}")
+	h.writeFileOnAll("/etc/hosts", `
+		10.0.0.1  shared.test db.test dual-stack.test
+		10.0.0.2  shared.test db.test
+		fd00::2   dual-stack.test
+	`)
+
+	const check = "GODEBUG=netdns=go /tmp/dengine-node --check "
+	for _, name := range []string{"shared.test", "db.test"} { // matched by address and by host name
+		h.run("db", check+"--data-dir /tmp/new --cluster "+name+" 2>&1 | grep 'resolves to both'")
+		h.run("db", check+"--data-dir /tmp/member --cluster "+name)
+	}
+	h.run("db", check+"--data-dir /tmp/new --cluster shared.test --id shared")
+	h.run("db", check+"--data-dir /tmp/new --cluster dual-stack.test")
 }
