@@ -321,3 +321,20 @@ func TestStatusSuggestsRemovingFlagThatBreaksHealthChecks(t *testing.T) {
 		return strings.Contains(bal.Status().Backends[0].Reason, "remove --primary-path")
 	})
 }
+
+// The balancer learns only from its health checks that the nodes don't require tokens.
+func TestUnprotectedClientPortIsLoggedOnce(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t)
+	nodes[0].becomeLeader(1)
+	cfg := config(nodes...)
+	cfg.Listen = ":0"
+	bal, logs := startWithLogs(t, cfg)
+	warnings := func() int { return logs.FilterMessageSnippet("do not need a token at listen").Len() }
+
+	eventually(t, "a warning", func() bool { return warnings() > 0 })
+	nodes[1].becomeLeader(2)
+	eventually(t, "a new leader", func() bool { return bal.Status().Leader == "n2" })
+	bal.stop()
+	wantEqual(t, "number of warnings", warnings(), 1)
+}

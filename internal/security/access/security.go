@@ -41,6 +41,7 @@ type Security struct {
 
 	settings  Settings
 	log       *zap.Logger
+	logged    []string              // problems that LogProblems has reported
 	reloadErr atomic.Pointer[error] // result of the last reload; points to nil on success
 }
 

@@ -2,6 +2,7 @@ package access
 
 import (
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/dengine/dengine/internal/security/certs"
@@ -66,10 +67,14 @@ func (s *Security) Problems() (out []string) {
 	return append(out, s.settings.ExtraWarnings(s)...)
 }
 
-// LogProblems logs the result of Problems. Call it once, after the listen addresses are known.
+// LogProblems logs each result of Problems that it has not logged before. Call it after the listen
+// addresses are known, and never concurrently.
 func (s *Security) LogProblems() {
 	for _, problem := range s.Problems() {
-		s.log.Warn(problem)
+		if !slices.Contains(s.logged, problem) {
+			s.log.Warn(problem)
+			s.logged = append(s.logged, problem)
+		}
 	}
 }
 
