@@ -4,7 +4,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/dengine/dengine/launcher"
@@ -75,6 +78,37 @@ func TestLogsCommandPrintsAndFollowsProcessOutput(t *testing.T) {
 	if err := harness.Receive(t, "Logs to return", done); err != nil {
 		t.Errorf("Logs after the cluster stopped = %v, want nil", err)
 	}
+}
+
+func TestLogsCommandFollowsAddedNodesAndTruncatedLogs(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, nil)
+	textCfg := c.cfg
+	textCfg.JSON = false
+	overwriteLog := func(name, text string) {
+		if err := os.WriteFile(filepath.Join(c.status().Dir, "logs", name+".log"), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	overwriteLog("n4", "left by a removed node\n")
+
+	var out harness.Buffer
+	var following sync.WaitGroup
+	t.Cleanup(following.Wait)
+	following.Go(func() { _ = launcher.Logs(t.Context(), textCfg, &out, "", 1, true) })
+	waitFor := func(text string) {
+		harness.Until(t, "the output contains "+text, func() bool { return strings.Contains(out.String(), text) })
+	}
+	waitFor("n1 | ")
+
+	c.do("add", "")
+	waitFor("n4 | ")
+	if strings.Contains(out.String(), "left by a removed node") {
+		t.Error("Logs printed a line that was written before n4 was added")
+	}
+
+	overwriteLog("n1", "after truncation\n")
+	waitFor("n1 | after truncation")
 }
 
 // Plain HAProxy starts after the first election, and the logs are most useful if that never happens.

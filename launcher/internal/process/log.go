@@ -28,8 +28,12 @@ func OpenLog(path string, from int64) (*Log, error) {
 }
 
 // Next returns the lines written since the previous call. A partial line is returned only if there
-// are no complete ones.
+// are no complete ones. If the file has been truncated, Next starts again from its beginning.
 func (l *Log) Next() []string {
+	if info, err := l.file.Stat(); err == nil && info.Size() < l.offset {
+		l.offset = 0
+	}
+
 	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, maxTailBytes)) // on error, the next call picks up where this one stopped
 	if end := bytes.LastIndexByte(b, '\n') + 1; end > 0 {
 		b = b[:end]
