@@ -142,3 +142,20 @@ func checkWatchResumes(t *testing.T, python, program string) {
 	harness.Until(t, "the error is logged", func() bool { return strings.Contains(stderr.String(), "unknown token") })
 	harness.Until(t, "the watch resumes", func() bool { return requests.Load() > 1 })
 }
+
+func TestAsyncioExampleSurvivesBinaryValue(t *testing.T) {
+	t.Parallel()
+	python, err := harness.LookPath("python3")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	_, section, _ := strings.Cut(readRepoFile(t, "client/python/README.md"), "## asyncio")
+	program := codeBlockRE.FindStringSubmatch(section)[2]
+	program = strings.Replace(program, "follower.cancel()", "await follower", 1) // keep watching
+
+	c := harness.Start(t, harness.Options{})
+	c.Do(http.MethodPut, "http://"+c.Frontend+"/kv/flags/binary", "\xff")
+	p := harness.StartProcess(t, filepath.Join(repoRoot, "client/python"), python, []string{"-Bu", "-c", program}, "DENGINE_URL="+c.Frontend)
+
+	harness.Until(t, "the watch prints the flag", func() bool { return strings.Contains(p.Log(), "flags/binary") })
+}
