@@ -85,9 +85,10 @@ func (r rejection) sentinel() error {
 func (r rejection) explain(dir string) error {
 	advice := "Some nodes were probably started from copies of their directories, " +
 		"and each side may have acknowledged writes that the other is missing. " +
-		"If the other members have a leader and you want to keep their data, " +
-		"move this directory aside and start the node with an empty one. " +
-		`Otherwise, stop all nodes and run "dengine-node recover" on the one whose data you want to keep`
+		"To keep the other members' data, make sure that they are running and have a leader, " +
+		"then move this directory aside and start the node with an empty one. " +
+		`Only if you need this node's data instead, or they cannot elect a leader, stop all nodes and run "dengine-node recover" ` +
+		"on the one whose data you want to keep"
 	if r.OlderCopy {
 		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +
 			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.DataLossAdvice

@@ -66,7 +66,8 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 	}
 	if !mayBootstrap {
 		return Wait, "waiting for a node that has data: initial-cluster-state is existing, " +
-			"so this node cannot bootstrap a cluster. To bootstrap from a backup, run restore on " + names[0]
+			"so this node cannot bootstrap a cluster. Check that the data disks are mounted and data-dir is correct, " +
+			"and start any node that still has its data. Only if no node does, run restore on " + names[0]
 	}
 
 	// To bootstrap, all the initial members must be up and agree on the member list.

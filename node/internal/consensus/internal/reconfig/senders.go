@@ -125,13 +125,14 @@ func (r *Reconfigurer) identify(ctx context.Context, s membership.Server) (sende
 	case found.Address != s.Address() || found.Name != s.Name:
 		return peer.Stranger, 0, fmt.Sprintf("%s is not responding at its own raft address %s", s.Name, s.Raft)
 	case found.Cluster != "" && found.Cluster != own.Cluster:
-		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s; empty its data directory", s.Name, found.Cluster)
+		return peer.Stranger, 0, fmt.Sprintf(
+			"%s belongs to cluster %s; check its settings, or move its data aside if it should join this one", s.Name, found.Cluster)
 	case listed && m.Name == s.Name && found.KnowsKey(own.Key, own.Cluster):
 		return peer.Member, found.Format, ""
 	case listed:
 		return peer.Stranger, 0, fmt.Sprintf("%s has been admitted but has not received the cluster key yet", s.Name)
 	case found.Cluster != "":
-		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member; empty it", s.Name)
+		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member; move it aside", s.Name)
 	}
 	return peer.Applicant, found.Format, ""
 }
