@@ -83,10 +83,14 @@ func TestNewNodeRefusesNameThatItSharesWithAnotherHost(t *testing.T) {
 	`)
 
 	const check = "GODEBUG=netdns=go /tmp/dengine-node --check "
-	for _, name := range []string{"shared.test", "db.test"} { // matched by address and by host name
-		h.run("db", check+"--data-dir /tmp/new --cluster "+name+" 2>&1 | grep 'resolves to both'")
-		h.run("db", check+"--data-dir /tmp/member --cluster "+name)
+	const refused = " 2>&1 | grep 'resolves to both'"
+	for _, cluster := range []string{"shared.test", "shared.test --id shared", "db.test", "shared.test,10.0.0.3"} {
+		h.run("db", check+"--data-dir /tmp/new --cluster "+cluster+refused)
+		h.run("db", check+"--data-dir /tmp/member --cluster "+cluster)
 	}
-	h.run("db", check+"--data-dir /tmp/new --cluster shared.test --id shared")
+	h.run("db", check+"--data-dir /tmp/new --cluster shared.test,10.0.0.3 --id shared")
 	h.run("db", check+"--data-dir /tmp/new --cluster dual-stack.test")
+
+	h.run("db", "echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind")
+	h.run("db", check+"--data-dir /tmp/new --cluster shared.test"+refused)
 }
