@@ -103,6 +103,7 @@ func TestSeparateReadIsRejectedOnlyInsideWriteHandler(t *testing.T) {
 				}, func(next http.Handler) http.Handler {
 					return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 						read(r)
+						r.Method = http.MethodGet // the transaction is still a write
 						next.ServeHTTP(w, r)
 					})
 				})
