@@ -225,6 +225,9 @@ func (d *document) runCommand(host, command string, want []string) {
 		harness.Eventually(d.t, command, func() error { return d.matchOutput(up.Log(), want) })
 
 	case strings.HasSuffix(command, " &"):
+		if d.hosts != nil { // as a shell does, start again at %1 once the earlier jobs have finished
+			d.jobs = slices.DeleteFunc(d.jobs, func(p *harness.Process) bool { return !p.Running() })
+		}
 		d.jobs = append(d.jobs, d.startJob(host, strings.TrimSuffix(command, " &")))
 
 	case killJobRE.MatchString(command):

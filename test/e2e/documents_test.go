@@ -151,8 +151,8 @@ func TestLocalClusterGuideHasWorkingCommands(t *testing.T) {
 // TestOperations runs the commands in the operator guides, in order, on simulated hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	doc := openDocument(t, "docs/operating/install.md", "docs/operating/security.md", "docs/operating/monitoring.md",
-		"docs/operating/maintenance.md", "docs/operating/recovery.md")
+	doc := openDocument(t, "docs/operating/install.md", "docs/operating/checklist.md", "docs/operating/security.md",
+		"docs/operating/monitoring.md", "docs/operating/maintenance.md", "docs/operating/recovery.md")
 	doc.hosts = startHosts(t, doc.programs)
 	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
 	doc.hosts.run("n1", "nft add table inet users_own")
@@ -174,11 +174,7 @@ func checkAllowedHosts(h *hosts) {
 // checkFirewall verifies that an outside address cannot connect to any node or balancer port. It
 // asks the hosts which ports are open, so it also catches ports that the guide forgot to cover.
 func checkFirewall(t *testing.T, h *hosts) {
-	const outsideIP = "192.0.2.1"
-	h.run("desk", "ip address add "+outsideIP+"/32 dev eth0")
-
 	for host, address := range map[string]string{"n1": "10.0.0.1", "lb": "10.0.0.9"} {
-		h.run(host, "ip route add "+outsideIP+" dev eth0")
 		sockets, err := h.get(host).Command("ss --listening --tcp --numeric --no-header").Output()
 		if err != nil {
 			t.Fatalf("list sockets on %s: %v", host, err)
@@ -193,7 +189,7 @@ func checkFirewall(t *testing.T, h *hosts) {
 			curl := "curl --silent --max-time 30 " + target
 			const cannotConnect = "7" // curl exit status
 			h.run("desk", curl+"; test $? != "+cannotConnect+" # must be reachable from the local network")
-			h.run("desk", curl+" --interface "+outsideIP+"; test $? = "+cannotConnect+" # must be blocked from outside")
+			h.run("outside", curl+"; test $? = "+cannotConnect+" # must be blocked from outside")
 		}
 	}
 }

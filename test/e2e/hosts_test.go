@@ -31,6 +31,7 @@ type hosts struct {
 // A unit is a simulated systemd service.
 type unit struct {
 	*harness.Process
+	enabled    bool
 	notifyConn *net.UnixConn // receives the process's sd_notify messages
 }
 
@@ -44,7 +45,11 @@ func startHosts(t *testing.T, programs string) *hosts {
 	}
 	h := &hosts{t: t, units: make(map[string]*unit), all: harness.StartHosts(t, os.Getenv("DENGINE_TEST_ROOT"), map[string]string{
 		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",
+		"outside": "192.0.2.1",
 	})}
+	for name := range h.all {
+		h.run(name, "ip route add default dev eth0") // so that only the firewall keeps the outside host away
+	}
 
 	installed := filepath.Join(t.TempDir(), "installed")
 	if os.Getenv("DENGINE_TEST_ROOT") == "" {
@@ -137,7 +142,19 @@ func (h *hosts) systemctl(host string, words []string) {
 		h.units[host+" "+name] = u
 	}
 
+	if verb[0] == "enable" || verb[0] == "disable" {
+		u.enabled = verb[0] == "enable"
+	}
+
 	switch verb[0] {
+	case "is-enabled":
+		if !u.enabled {
+			h.t.Errorf("%s is not enabled on %s", name, host)
+		}
+		return
+	case "kill":
+		u.Kill()
+		u.start(h.t, h.all[host], name) // Restart=on-failure
 	case "enable", "start":
 		u.start(h.t, h.all[host], name)
 	case "disable", "stop":
