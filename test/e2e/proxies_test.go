@@ -109,6 +109,8 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 				t.Run("our clients' reads need no idempotency key", func(t *testing.T) { checkClientReadsNeedNoKey(t, proxy) })
 				t.Run("a client's own idempotency key is kept", func(t *testing.T) { checkClientKeyIsKept(t, proxy) })
 				t.Run("a denied retry is not reported as not applied", func(t *testing.T) { checkDeniedRetryIsInDoubt(t, proxy) })
+				t.Run("a retried route's error has an unknown outcome", func(t *testing.T) { checkRetriedRouteErrorIsInDoubt(t, proxy) })
+				t.Run("/primary is hidden behind another frontend", func(t *testing.T) { checkOwnFrontendHidesMembers(t, proxy) })
 				t.Run("an abandoned write is not retried", func(t *testing.T) { checkAbandonedWriteNotRetried(t, proxy) })
 				t.Run("an application's 400 is kept", func(t *testing.T) { checkBadRequestIsKept(t, proxy) })
 			} else {
@@ -133,6 +135,27 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			}
 			checkFailover(c, proxy, frontend)
 		})
+	}
+}
+
+// checkOwnFrontendHidesMembers verifies that HAProxy blocks /primary even if a user's own frontend
+// sends requests to our backend.
+func checkOwnFrontendHidesMembers(t *testing.T, proxy proxyConfig) {
+	t.Helper()
+	own, dir := harness.FreePorts(t, 1)[0], t.TempDir()
+	text := readRepoFile(t, proxy.ConfigFile) + "\nfrontend own\n bind " + own + "\n default_backend nodes\n"
+	proxy.ConfigFile = "own.cfg"
+	if err := os.WriteFile(filepath.Join(dir, proxy.ConfigFile), []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
+	startFakeNodes(t, c)
+	proxy.Start(t, c, dir)
+	harness.WaitForPort(t, "the user's frontend", own)
+
+	if resp := c.Do(http.MethodGet, "http://"+own+"/primary", ""); resp.Status != http.StatusNotFound {
+		t.Errorf("status = %d, want 404", resp.Status)
 	}
 }
 
