@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -242,5 +243,15 @@ func TestOnlyMemberWhoseNameSortsFirstMayRestore(t *testing.T) {
 		}
 		checkError(t, "restore on "+name, checkRestoreTarget(cfg, false, false), wantErr)
 		checkError(t, "restore --copy on "+name, checkRestoreTarget(cfg, true, false), wantErr)
+	}
+}
+
+// A relative data directory is resolved from wherever restore runs, which may not be where the node does.
+func TestRestorePrintsFullPath(t *testing.T) {
+	t.Parallel()
+	out := mustPipeThrough(t, `{"key":"a","value":"1"}`+"\n", "restore", "--copy", "--id", "n1", "--data-dir", "data")
+
+	if want := regexp.MustCompile(` in /\S+/data, restored`); !want.MatchString(out) {
+		t.Errorf("output = %q, want a match for %q", out, want)
 	}
 }
