@@ -2,6 +2,8 @@ package lb_test
 
 import (
 	"bufio"
+	"context"
+	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -46,6 +48,64 @@ func TestWriteIsReplayedWhenItsConnectionIsLost(t *testing.T) {
 	warnings := logs.FilterMessageSnippet(lostConnWarning).All()
 	wantEqual(t, "number of warnings", len(warnings), 1)
 	wantEqual(t, "backend in the warning", warnings[0].ContextMap()["backend"], "n1")
+}
+
+// A firewall forgets all the idle connections, so a write that times out on one must not try the next.
+func TestWriteIsReplayedOnNewConnectionAfterTimeout(t *testing.T) {
+	t.Parallel()
+	dc := startDedupCluster(t)
+	cfg := config(dc.nodes...)
+	lb.Tune(&cfg).MuxThreshold = 0 // one connection per write
+	bal := dc.startBalancer(t, cfg)
+	dc.openIdleConns(t, bal, 3)
+
+	// Ignore the requests rather than drop their packets, or the balancer would soon reset the
+	// connection and close the idle ones.
+	var ignored atomic.Int64
+	dc.setFault(dc.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		if ctx.ConnRequestNum() == 1 {
+			return false
+		}
+		ignored.Add(1)
+		<-t.Context().Done()
+		return true
+	}})
+	cfg.BackendTimeout = time.Second
+	if err := bal.Reload(sameListeners(bal, cfg)); err != nil {
+		t.Fatal(err)
+	}
+
+	// A slow dial can leave a spare connection in the pool, so continue until one is reused.
+	eventually(t, "a write to reuse a connection", func() bool {
+		wantOK(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "/kv/a")
+		return ignored.Load() > 0
+	})
+	wantEqual(t, "attempts on old connections", ignored.Load(), 1)
+}
+
+// openIdleConns leaves at least n idle connections to n1 in the balancer's pool, by sending that many
+// writes at once. Muxes must be disabled.
+func (dc *dedupCluster) openIdleConns(t *testing.T, bal *testBalancer, n int) {
+	t.Helper()
+	var arrived atomic.Int64
+	blocked, release := context.WithCancel(t.Context())
+	defer release()
+	dc.setFault(dc.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool {
+		arrived.Add(1)
+		<-blocked.Done()
+		return false
+	}})
+
+	var pending []<-chan response
+	for i := range n {
+		pending = append(pending, doAsync(client(t), "PUT", bal.url(fmt.Sprint("/kv/idle", i)), "x"))
+	}
+	eventually(t, "the writes to arrive", func() bool { return arrived.Load() == int64(n) })
+
+	release()
+	for _, ch := range pending {
+		wantStatus(t, await(t, ch), 200)
+	}
 }
 
 func TestUnacknowledgedDataAloneDoesNotResetConnection(t *testing.T) {
