@@ -1,6 +1,8 @@
 package retry
 
 import (
+	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/dengine/dengine/internal/protocol"
@@ -56,7 +58,6 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 		"write, refused":                        {with(Write, Attempt{Kind: Unreachable}, noOther), Hold},
 		"write, refused, alternative":           {with(Write, Attempt{Kind: Unreachable}), RetryOther},
 		"write, refused, late":                  {with(Write, Attempt{Kind: Unreachable}, late), Fail},
-		"write, refused before it streamed":     {with(Write, Attempt{Kind: Unreachable}, noOther), Hold},
 		"write, broke before sending":           {with(Write, Attempt{Kind: Broken}, noOther), Hold},
 		"write, stale before sending":           {with(Write, Attempt{Kind: Broken, Reused: true}), RetrySame},
 		"write, broke after sending":            {with(Write, Attempt{Kind: Broken, Sent: true}), Fail},
@@ -173,30 +174,69 @@ func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 	})
 }
 
+// A new field must be added to forEachSituation, or the branches that depend on it go unchecked.
+func TestSituationsCoverEveryField(t *testing.T) {
+	t.Parallel()
+	situationFields := reflect.VisibleFields(reflect.TypeFor[Situation]())
+	attemptFields := reflect.VisibleFields(reflect.TypeFor[Attempt]())
+
+	forEachSituation(func(s Situation) {
+		situationFields = keepUnset(situationFields, s)
+		attemptFields = keepUnset(attemptFields, s.Attempt)
+	})
+
+	for _, f := range slices.Concat(situationFields, attemptFields) {
+		t.Errorf("forEachSituation never sets %s", f.Name)
+	}
+}
+
+// keepUnset returns those of fields that are zero in the struct v.
+func keepUnset[T any](fields []reflect.StructField, v T) []reflect.StructField {
+	return slices.DeleteFunc(fields, func(f reflect.StructField) bool {
+		return !reflect.ValueOf(v).FieldByIndex(f.Index).IsZero()
+	})
+}
+
 // forEachSituation calls visit with every Situation that can follow a write attempt.
 func forEachSituation(visit func(Situation)) {
-	bits := 0
-	flag := func() bool { b := bits&1 == 1; bits >>= 1; return b }
+	s := Situation{Class: Write}
+	a := &s.Attempt
+	flags := []*bool{
+		&a.Sent, &a.Reused, &a.Unready, &a.Decided, &a.SessionExpired, &a.FailedOver,
+		&s.CanResend, &s.HasAlternative, &s.HasTime, &s.HasSeq, &s.InDoubtBefore,
+		&s.IsAppRequest, &s.MayCrashNodes, &s.LostAgain, &s.SentBefore,
+	}
 
-	for kind := Responded; kind <= ClientGone; kind++ {
-		for _, outcome := range []protocol.Outcome{"", protocol.NotApplied, protocol.OutcomeUnknown} {
-			for _, status := range []int{200, 409, 500, 502, 503, 504} {
-				for i := range 1 << 11 {
-					bits = i
-					a := Attempt{Kind: kind, Status: status, Outcome: outcome, Sent: flag(), Reused: flag()}
-					s := Situation{Class: Write, Attempt: a}
-					s.CanResend, s.HasAlternative, s.HasTime, s.LostAgain = flag(), flag(), flag(), flag()
-					s.HasSeq, s.InDoubtBefore = flag(), flag()
-					if kind == Responded { // the remaining fields apply only to responses
-						s.Attempt.Sent = true
-						s.Attempt.Unready, s.Attempt.Decided, s.Attempt.SessionExpired = flag(), flag(), flag()
-						s.Attempt.Decided = s.Attempt.Decided && s.HasSeq && !s.Attempt.SessionExpired
-						s.Attempt.SessionExpired = s.Attempt.SessionExpired && s.HasSeq &&
-							status == 409 && outcome == protocol.OutcomeUnknown
+	for a.Kind = Responded; a.Kind <= ClientGone; a.Kind++ {
+		for _, a.Outcome = range []protocol.Outcome{"", protocol.NotApplied, protocol.OutcomeUnknown} {
+			for _, a.Status = range []int{200, 409, 410, 500, 502, 503, 504} {
+				for bits := range 1 << len(flags) {
+					for i, flag := range flags {
+						*flag = bits>>i&1 == 1
 					}
-					visit(s)
+					if isPossible(s) {
+						visit(s)
+					}
 				}
 			}
 		}
 	}
+}
+
+// isPossible reports whether the proxy can produce s after a write attempt.
+func isPossible(s Situation) bool {
+	a := s.Attempt
+	switch {
+	case a.Kind != Responded: // these fields describe a response
+		return !a.Unready && !a.Decided && !a.SessionExpired
+	case !a.Sent:
+		return false
+	case a.Status == 410 && s.HasAlternative:
+		return false // Decide would move the write like a read, but the proxy offers writes no alternative
+	case a.SessionExpired:
+		return s.HasSeq && !a.Decided && a.Status == 409 && a.Outcome == protocol.OutcomeUnknown
+	case a.Decided:
+		return s.HasSeq
+	}
+	return true
 }
