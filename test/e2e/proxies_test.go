@@ -162,8 +162,7 @@ func checkOwnFrontendHidesMembers(t *testing.T, proxy proxyConfig) {
 // Some servers, such as Hono, reject a request that has no Host.
 func TestPlainHAProxySendsHostWithChecks(t *testing.T) {
 	t.Parallel()
-	proxy := proxyConfigs[slices.IndexFunc(proxyConfigs, func(p proxyConfig) bool { return p.Name == "haproxy-plain" })]
-	proxy.skipIfMissing(t)
+	proxy := proxyNamed(t, "haproxy-plain")
 
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // only used to allocate ports
 	hosts := make(chan string, 1)
