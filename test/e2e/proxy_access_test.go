@@ -207,3 +207,35 @@ func TestNginxEnforcesRulesForWrites(t *testing.T) {
 		})
 	}
 }
+
+// A route may fail after it has written, so its 500 must not become our "not-applied".
+func TestNginxDoesNotInheritErrorInterception(t *testing.T) {
+	t.Parallel()
+	frontend := proxyNamed(t, "nginx").startEdited(t, "\nhttp {", "\nhttp { proxy_intercept_errors on;",
+		func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+
+	harness.Eventually(t, "the route's own error", func() error {
+		resp, err := officeWorker.send(frontend, "POST /charge")
+		if err != nil {
+			return err
+		}
+		return matchStatus(resp, http.StatusInternalServerError)
+	})
+}
+
+func TestNginxDoesNotInheritCache(t *testing.T) {
+	t.Parallel()
+	cache := "proxy_cache_path " + t.TempDir() + " keys_zone=site:1m; proxy_cache site; proxy_cache_valid any 1h;"
+	frontend := proxyNamed(t, "nginx").startEdited(t, "\nhttp {", "\nhttp {"+cache,
+		func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("Value")) })
+
+	for _, want := range []string{"old", "new"} {
+		resp, err := visitor{ip: officeIP, headers: []string{"Value: " + want}}.send(frontend, "GET /kv/a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp.Body != want {
+			t.Errorf("body = %q, want %q", resp.Body, want)
+		}
+	}
+}
