@@ -239,3 +239,42 @@ func TestNginxDoesNotInheritCache(t *testing.T) {
 		}
 	}
 }
+
+// startCaddyWith starts Caddy with rules added to our site, which can use the matcher @denied.
+func startCaddyWith(t *testing.T, rules string, handler http.HandlerFunc) (frontend string) {
+	t.Helper()
+	const bind = "bind 127.0.0.1\n"
+	return proxyNamed(t, "caddy").startEdited(t, bind, bind+"@denied not remote_ip "+officeIP+"\n"+rules+"\n", handler)
+}
+
+func TestCaddyEnforcesUsersAccessRules(t *testing.T) {
+	t.Parallel()
+
+	for _, rule := range []struct {
+		name, text string
+		admitted   visitor
+		status     int
+	}{
+		{"respond", "respond @denied 403", officeWorker, http.StatusForbidden},
+		{"handle", "handle @denied {\nrespond 403\n}", officeWorker, http.StatusForbidden},
+		{"forward_auth", "forward_auth " + startSignOn(t) + " {\nuri /\n}", remoteWorker, http.StatusUnauthorized},
+	} {
+		t.Run(rule.name, func(t *testing.T) {
+			frontend := startCaddyWith(t, rule.text, acceptAll)
+
+			rule.admitted.checkServed(t, frontend, allRequests)
+			stranger.checkRefused(t, frontend, allRequests, rule.status)
+		})
+	}
+
+	t.Run("abort", func(t *testing.T) {
+		frontend := startCaddyWith(t, "abort @denied", acceptAll)
+
+		officeWorker.checkServed(t, frontend, allRequests)
+		for _, request := range allRequests {
+			if resp, err := stranger.send(frontend, request); err == nil {
+				t.Errorf("%s from a stranger: status = %d, want a closed connection", request, resp.Status)
+			}
+		}
+	})
+}
