@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -249,6 +250,7 @@ func startCaddyWith(t *testing.T, rules string, handler http.HandlerFunc) (front
 
 func TestCaddyEnforcesUsersAccessRules(t *testing.T) {
 	t.Parallel()
+	const hash = "$2y$04$HNBxx.Jj0DMdD7S653jcLehYOv5lF1NLepJGy2GTA6L0OyUhY2cry" // of "secret", at bcrypt's lowest cost
 
 	for _, rule := range []struct {
 		name, text string
@@ -256,7 +258,9 @@ func TestCaddyEnforcesUsersAccessRules(t *testing.T) {
 		status     int
 	}{
 		{"respond", "respond @denied 403", officeWorker, http.StatusForbidden},
+		{"error", "error @denied 403", officeWorker, http.StatusForbidden},
 		{"handle", "handle @denied {\nrespond 403\n}", officeWorker, http.StatusForbidden},
+		{"basicauth", "basicauth {\nops " + hash + "\n}", remoteWorker, http.StatusUnauthorized},
 		{"forward_auth", "forward_auth " + startSignOn(t) + " {\nuri /\n}", remoteWorker, http.StatusUnauthorized},
 	} {
 		t.Run(rule.name, func(t *testing.T) {
@@ -276,5 +280,25 @@ func TestCaddyEnforcesUsersAccessRules(t *testing.T) {
 				t.Errorf("%s from a stranger: status = %d, want a closed connection", request, resp.Status)
 			}
 		}
+	})
+}
+
+// Caddy notices that a body is too large only while forwarding it, and a route that doesn't read
+// the whole body may have run by then. Caddy 2.6 reports this as 502, and current versions as 413.
+func TestCaddyReportsOversizedWriteAsUnknown(t *testing.T) {
+	t.Parallel()
+	frontend := startCaddyWith(t, "request_body {\nmax_size 10\n}",
+		func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
+
+	client := &http.Client{Timeout: harness.WaitTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	harness.Eventually(t, "an unknown outcome", func() error {
+		resp, err := harness.Do(client, http.MethodPut, "http://"+frontend+"/kv/a", strings.Repeat("x", 100))
+		if err != nil {
+			return err
+		}
+		if got := resp.Header.Get("Dengine-Outcome"); got != "unknown" {
+			return fmt.Errorf("outcome = %q with status %d, want unknown", got, resp.Status)
+		}
+		return nil
 	})
 }
