@@ -223,7 +223,8 @@ func TestEachAlertHasADashboardPanel(t *testing.T) {
 
 // alertTimingTests is a promtool test file. It checks that the expiry alert fires during the last
 // third of a 15-minute certificate's lifetime, and that the alerts for an unreachable leader, a
-// security warning and an unresponsive member only fire if the condition persists.
+// security warning and an unresponsive member only fire if the condition persists. A missing leader
+// fires DengineNoBackend for another service, but only DengineNoLeader for a dengine cluster.
 const alertTimingTests = `
 rule_files: [%s/alerts.yml]
 evaluation_interval: 1m
@@ -243,6 +244,21 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: [] }
       - { expr: 'count(ALERTS{alertname="DengineNoBackend",alertstate="firing"})', eval_time: 7m, exp_samples: [{ labels: '{}', value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'dengine_lb_backend_up{cluster="postgres",instance="lb"}', values: '1+0x9' }
+      - { series: 'dengine_lb_backend_leader{cluster="postgres",instance="lb"}', values: '1+0x4 0+0x4' }
+      - { series: 'dengine_lb_backend_up{cluster="main",instance="lb"}', values: '1+0x9' }
+      - { series: 'dengine_lb_backend_leader{cluster="main",instance="lb"}', values: '1+0x4 0+0x4' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n1"}', values: '1+0x4 0+0x4' }
+      - { series: 'up{job="dengine-node",cluster="main",instance="n1"}', values: '1+0x9' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: [] }
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="DengineNoBackend",cluster="postgres"}', value: 1 }
+          - { labels: '{alertname="DengineNoLeader",cluster="main"}', value: 1 }
   - interval: 1m
     input_series:
       - { series: 'dengine_security_warnings', values: '0 1 0 1+0x10' }
