@@ -16,6 +16,7 @@ import (
 
 var (
 	codeBlockRE  = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
+	listBlockRE  = regexp.MustCompile("(?ms)^   ```\\w+\n.*?^   ```$") // a code block in a numbered list
 	promptRE     = regexp.MustCompile(`^(\w*)\$ (.*)$`)
 	fileHeaderRE = regexp.MustCompile(`^# (/[^\s,]+)`)
 	portRE       = regexp.MustCompile(`(:|port )(808[0-38]|908[1-3]|1000[1-3])\b`)
@@ -24,7 +25,7 @@ var (
 	killJobRE    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
 	doctorRE     = regexp.MustCompile(`^dengine-node doctor\b`)
 	readOnlyRE   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|` +
-		`(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
+		`(bin/)?dengine-node (members|doctor|kv list|backup .*--at)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
 // A document runs the commands shown in a Markdown page, either locally on remapped ports or on
@@ -56,7 +57,7 @@ func openDocument(t *testing.T, names ...string) *document {
 
 	d := &document{
 		t:        t,
-		text:     string(text),
+		text:     listBlockRE.ReplaceAllStringFunc(string(text), unindent),
 		dir:      t.TempDir(),
 		programs: harness.Programs(t),
 		offset:   harness.FreeOffset(t, 10, 8080, 9081, 10001),
@@ -72,6 +73,22 @@ func openDocument(t *testing.T, names ...string) *document {
 	return d
 }
 
+// unindent moves a code block out of its list item.
+func unindent(block string) string {
+	return strings.ReplaceAll(strings.TrimLeft(block, " "), "\n   ", "\n")
+}
+
+// excerpt returns the text from start up to the next occurrence of end.
+func (d *document) excerpt(start, end string) string {
+	d.t.Helper()
+	_, rest, _ := strings.Cut(d.text, start)
+	text, _, found := strings.Cut(rest, end)
+	if !found {
+		d.t.Fatalf("the document has no text between %q and %q", start, end)
+	}
+	return start + text
+}
+
 // run executes the document's commands in order and checks their output.
 //
 // In a console block, each command is preceded by a prompt, which may include a hostname, and
@@ -79,7 +96,13 @@ func openDocument(t *testing.T, names ...string) *document {
 // /path" is written to that path on every host.
 func (d *document) run() {
 	d.t.Helper()
-	for _, block := range codeBlockRE.FindAllStringSubmatch(d.text, -1) {
+	d.runExcerpt(d.text)
+}
+
+// runExcerpt is like run, but executes only the given part of the document.
+func (d *document) runExcerpt(text string) {
+	d.t.Helper()
+	for _, block := range codeBlockRE.FindAllStringSubmatch(text, -1) {
 		if block[1] == "console" {
 			d.runConsoleBlock(block[2])
 		} else if path := fileHeaderRE.FindStringSubmatch(block[2]); path != nil {

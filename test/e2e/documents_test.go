@@ -153,6 +153,7 @@ func TestOperations(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/operating/install.md", "docs/operating/checklist.md", "docs/operating/security.md",
 		"docs/operating/monitoring.md", "docs/operating/maintenance.md", "docs/operating/recovery.md")
+	doc.text = strings.Replace(doc.text, doc.excerpt("## Old nodes that return", "\n## "), "", 1) // see oldnodes_test.go
 	doc.hosts = startHosts(t, doc.programs)
 	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
 	doc.hosts.run("n1", "nft add table inet users_own")
