@@ -151,6 +151,9 @@ func TestLocalClusterGuideHasWorkingCommands(t *testing.T) {
 // TestOperations runs the commands in the operator guides, in order, on simulated hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
+	if _, err := harness.LookPath("jq"); err != nil {
+		harness.Skip(t, err)
+	}
 	doc := openDocument(t, "docs/operating/install.md", "docs/operating/checklist.md", "docs/operating/security.md",
 		"docs/operating/monitoring.md", "docs/operating/maintenance.md", "docs/operating/recovery.md")
 	doc.text = strings.Replace(doc.text, doc.excerpt("## Old nodes that return", "\n## "), "", 1) // see oldnodes_test.go

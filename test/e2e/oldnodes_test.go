@@ -35,26 +35,31 @@ func TestGuideReappliesLostWritesAfterRestore(t *testing.T) {
 	checkLostWritesAreReapplied(doc)
 }
 
-// An old node that is behind the starting point differs from it too, and the ETags would match, so
-// nothing else would keep its older values out of the new cluster.
-func TestGuideRefusesExportThatIsNotNewer(t *testing.T) {
+// An export that is older than the starting point, or incomplete, differs from it too. The ETags
+// would match, so only the script can keep those differences out of the new cluster.
+func TestGuideComparesOnlyMatchingExports(t *testing.T) {
 	t.Parallel()
 	doc := openRecoveryGuide(t)
 	script := doc.excerpt("# /root/reapply.jq", "```")
 	if err := os.WriteFile(filepath.Join(doc.dir, "reapply.jq"), []byte(script), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	command := doc.excerpt("(umask 077 && jq ", "\n")
-	doc.runCommand("", `echo '{"cluster":"a","index":10,"term":3} {"key":"k","value":"new","etag":"9"}' >start.json`, nil)
+	compare := doc.excerpt("(umask 077 && jq ", "\n") + "; cat reapply.sh"
+	doc.runCommand("", `echo '{"cluster":"a","index":10,"term":3,"keys":1} {"key":"k","value":"1","etag":"9"}' >start.json`, nil)
 
 	for header, want := range map[string]string{
-		`{"cluster":"a","index":9,"term":3}`:  "the export is not newer",
-		`{"cluster":"a","index":11,"term":2}`: "the export is not newer",
-		`{"cluster":"b","index":11,"term":3}`: "the files are from different clusters",
+		`"cluster":"a","index":11,"term":3,"keys":1`: "--if-match 9",
+		`"cluster":"a","index":9,"term":3,"keys":1`:  "the export is older",
+		`"cluster":"a","index":11,"term":2,"keys":1`: "the export is older",
+		`"cluster":"a","index":11,"term":3,"keys":2`: "incomplete",
+		`"cluster":"b","index":11,"term":3,"keys":1`: "different clusters",
+
+		// These clusters were themselves recovered from the first.
+		`"cluster":"b","index":99,"term":9,"keys":1,"lineage":[{"cluster":"a","index":10,"term":3}]`: "--if-match 9",
+		`"cluster":"b","index":99,"term":9,"keys":1,"lineage":[{"cluster":"a","index":9,"term":3}]`:  "the export is older",
 	} {
-		doc.runCommand("", `echo '`+header+` {"key":"k","value":"old","etag":"8"}' >old-n1.json`, nil)
-		doc.runCommand("", "! "+command, []string{want})
-		doc.runCommand("", "test ! -s reapply.sh", nil)
+		doc.runCommand("", `echo '{`+header+`} {"key":"k","value":"2","etag":"12"}' >old-n1.json`, nil)
+		doc.runCommand("", compare, []string{want})
 	}
 }
 
