@@ -1,14 +1,16 @@
 # Sets up a simulated host for a test; see hosts.go.
 #
-# $1 is the host's root directory. It is mounted copy-on-write, with changes kept in memory.
-# $2 is an optional cgroup name. If it is set, the host boots systemd in that cgroup.
+# $1 is the host's name.
+# $2 is the host's root directory. It is mounted copy-on-write, with changes kept in a tmpfs that is already on /mnt.
+# $3 is an optional prefix for a cgroup name. If it is set, the host boots systemd in a new cgroup.
 #
 # shellcheck shell=sh
 set -e
-root=$1 group=${2:-}
+name=$1 root=$2 group=${3:+$3-$$}
 
-mount -t tmpfs tmpfs /mnt
-mkdir /mnt/changes /mnt/work /mnt/root
+mkdir -p "/mnt/$name"
+mount --bind "/mnt/$name" /mnt
+mkdir -p /mnt/changes /mnt/work /mnt/root
 mount -t overlay -o "lowerdir=$root,upperdir=/mnt/changes,workdir=/mnt/work" overlay /mnt/root
 mount --rbind /dev /mnt/root/dev
 for dir in run tmp; do mount -t tmpfs tmpfs /mnt/root/$dir; done
