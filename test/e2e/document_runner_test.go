@@ -46,18 +46,9 @@ type document struct {
 // root.
 func openDocument(t *testing.T, names ...string) *document {
 	t.Helper()
-	var text []byte
-	for _, name := range names {
-		page, err := os.ReadFile(filepath.Join("../..", name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		text = append(text, page...)
-	}
-
 	d := &document{
 		t:        t,
-		text:     listBlockRE.ReplaceAllStringFunc(string(text), unindent),
+		text:     readPages(t, names...),
 		dir:      t.TempDir(),
 		programs: harness.Programs(t),
 		offset:   harness.FreeOffset(t, 10, 8080, 9081, 10001),
@@ -73,9 +64,16 @@ func openDocument(t *testing.T, names ...string) *document {
 	return d
 }
 
-// unindent moves a code block out of its list item.
-func unindent(block string) string {
-	return strings.ReplaceAll(strings.TrimLeft(block, " "), "\n   ", "\n")
+// readPages concatenates the given files, and removes the indentation from code blocks in lists.
+func readPages(t *testing.T, names ...string) string {
+	t.Helper()
+	var text strings.Builder
+	for _, name := range names {
+		text.WriteString(readRepoFile(t, name))
+	}
+	return listBlockRE.ReplaceAllStringFunc(text.String(), func(block string) string {
+		return strings.ReplaceAll(strings.TrimLeft(block, " "), "\n   ", "\n")
+	})
 }
 
 // excerpt returns the text from start up to the next occurrence of end.
@@ -140,21 +138,36 @@ func (d *document) copyFile(name string) {
 	}
 }
 
+// A check is a command in a console block, along with the output shown for it.
+type check struct {
+	doc           *document
+	host, command string
+	want          []string
+}
+
+// parseConsoleBlock splits a console block into its commands.
+func (d *document) parseConsoleBlock(text string) []check {
+	d.t.Helper()
+	var checks []check
+	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
+		if match := promptRE.FindStringSubmatch(line); match != nil {
+			checks = append(checks, check{doc: d, host: match[1], command: match[2]})
+			continue
+		}
+		if len(checks) == 0 {
+			d.t.Fatalf("console block does not start with a command: %q", line)
+		}
+		last := &checks[len(checks)-1]
+		last.want = append(last.want, line)
+	}
+	return checks
+}
+
 // runConsoleBlock runs each command in a console block.
 func (d *document) runConsoleBlock(text string) {
 	d.t.Helper()
-	lines := strings.Split(strings.TrimSpace(text), "\n")
-	for i := 0; i < len(lines); {
-		match := promptRE.FindStringSubmatch(lines[i])
-		if match == nil {
-			d.t.Fatalf("console block does not start with a command: %q", lines[i])
-		}
-
-		var want []string
-		for i++; i < len(lines) && !promptRE.MatchString(lines[i]); i++ {
-			want = append(want, lines[i])
-		}
-		d.runCommand(match[1], match[2], want)
+	for _, c := range d.parseConsoleBlock(text) {
+		d.runCommand(c.host, c.command, c.want)
 	}
 }
 

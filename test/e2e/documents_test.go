@@ -154,12 +154,17 @@ func TestOperations(t *testing.T) {
 	if _, err := harness.LookPath("jq"); err != nil {
 		harness.Skip(t, err)
 	}
-	doc := openDocument(t, "docs/operating/install.md", "docs/operating/checklist.md", "docs/operating/security.md",
-		"docs/operating/monitoring.md", "docs/operating/maintenance.md", "docs/operating/recovery.md")
-	doc.text = strings.Replace(doc.text, doc.excerpt("## Old nodes that return", "\n## "), "", 1) // see oldnodes_test.go
+	doc := openDocument(t, "docs/operating/install.md")
 	doc.hosts = startHosts(t, doc.programs)
 	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
 	doc.hosts.run("n1", "nft add table inet users_own")
+	doc.run()
+
+	runChecklist(doc)
+
+	doc.text = readPages(t, "docs/operating/security.md", "docs/operating/monitoring.md",
+		"docs/operating/maintenance.md", "docs/operating/recovery.md")
+	doc.text = strings.Replace(doc.text, doc.excerpt("## Old nodes that return", "\n## "), "", 1) // see oldnodes_test.go
 	doc.run()
 
 	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
@@ -189,13 +194,19 @@ func checkFirewall(t *testing.T, h *hosts) {
 		}
 
 		for _, port := range listening {
-			target := address + ":" + port[1]
-			curl := "curl --silent --max-time 30 " + target
-			const cannotConnect = "7" // curl exit status
-			h.run("desk", curl+"; test $? != "+cannotConnect+" # must be reachable from the local network")
-			h.run("outside", curl+"; test $? = "+cannotConnect+" # must be blocked from outside")
+			checkOnlyLocalAccess(h, address+":"+port[1])
 		}
 	}
+}
+
+// checkOnlyLocalAccess verifies that the local network can connect to target, but an outside address
+// cannot.
+func checkOnlyLocalAccess(h *hosts, target string) {
+	h.t.Helper()
+	curl := "curl --silent --max-time 30 " + target
+	const cannotConnect = "7" // curl exit status
+	h.run("desk", curl+"; test $? != "+cannotConnect+" # must be reachable from the local network")
+	h.run("outside", curl+"; test $? = "+cannotConnect+" # must be blocked from outside")
 }
 
 // sectionAddrs maps each section of the API reference to the address that serves its paths.
