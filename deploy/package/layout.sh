@@ -19,6 +19,8 @@ done
 for unit in *.service; do
 	install -D -m 644 "$unit" "$root/usr/lib/systemd/system/$unit"
 done
+install -d "$root/usr/lib/systemd/system/sysinit.target.wants"
+ln -s ../dengine-firewall.service "$root/usr/lib/systemd/system/sysinit.target.wants/"
 install -D -m 644 logrotate "$root/etc/logrotate.d/dengine"
 install -D -m 644 needrestart.conf "$root/etc/needrestart/conf.d/dengine.conf"
 ./documents.sh "$root/usr/share/doc/dengine"

@@ -169,6 +169,7 @@ func TestOperations(t *testing.T) {
 
 	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
 	checkFirewall(t, doc.hosts)
+	checkUnitsLoadFirewall(doc.hosts)
 	checkAllowedHosts(doc.hosts)
 }
 
