@@ -51,6 +51,22 @@ func TestWritesToFinishedTxAreLogged(t *testing.T) {
 	}
 }
 
+func TestWriteToTxKeptFromViewIsLogged(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	n, _ := startNode(t, node.Config{Log: zap.New(core)}, nil)
+
+	var kept *node.Tx
+	if err := n.View(t.Context(), func(tx *node.Tx) error { kept = tx; return nil }); err != nil {
+		t.Fatal(err)
+	}
+	kept.Put("k", "1")
+
+	if got := logs.FilterMessageSnippet(droppedWrite).Len(); got != 1 {
+		t.Errorf("%d dropped writes were logged, want 1", got)
+	}
+}
+
 // recordingT is a testing.TB that keeps its log.
 type recordingT struct {
 	testing.TB
