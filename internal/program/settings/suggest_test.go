@@ -9,7 +9,8 @@ import (
 
 func TestOnlyCloseMatchesAreSuggested(t *testing.T) {
 	t.Parallel()
-	names := strings.Fields("add start status stop slow kill restore doctor --nodes --node-cmd --data-dir --heartbeat-timeout")
+	names := strings.Fields(`add start status stop slow kill restore doctor
+		--nodes --node-cmd --data-dir --heartbeat-timeout --health-listen --health-timeout --read-path --ready-path`)
 
 	for word, want := range map[string]string{
 		"stauts":           "status",
@@ -22,16 +23,18 @@ func TestOnlyCloseMatchesAreSuggested(t *testing.T) {
 		"-data":            "--data-dir",
 		"-data_dir":        "--data-dir",
 		"-hearbeat-timout": "--heartbeat-timeout",
+		"-read-paths":      "--read-path", // --ready-path is close enough too, but further away
 
-		"state": "",
-		"show":  "",
-		"addr":  "",
-		"res":   "",
-		"top":   "",
-		"store": "",
-		"sta":   "",
-		"k":     "",
-		"":      "",
+		"-health": "", // the start of two names
+		"state":   "",
+		"show":    "",
+		"addr":    "",
+		"res":     "",
+		"top":     "",
+		"store":   "",
+		"sta":     "",
+		"k":       "",
+		"":        "",
 	} {
 		wantHint := "no idea"
 		if want != "" {
