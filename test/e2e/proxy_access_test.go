@@ -182,7 +182,8 @@ func TestNginxEnforcesUsersAccessRules(t *testing.T) {
 	}
 }
 
-// Follow nginx.conf's advice on where to put rules that only apply to some requests.
+// We recommend tokens for this, because other edits to @leader can let strangers write. Users who have
+// made one of these edits must stay protected all the same.
 func TestNginxEnforcesRulesForWrites(t *testing.T) {
 	t.Parallel()
 	proxy := proxyNamed(t, "nginx")
