@@ -149,6 +149,13 @@ func testFirewallChecks(h *hosts, checks []check) {
 	ipv4.mustPass()
 	ipv6.mustPass()
 
+	h.run("outside", "rm .curlrc") // it hides the progress meter, which users would see
+	for _, c := range checks {
+		if out, _ := c.run(); strings.Contains(out, "DL%") {
+			h.t.Errorf("%s prints a progress meter:\n%s", c.command, out)
+		}
+	}
+
 	h.run("n2", "nft delete table inet dengine")
 	ipv4.mustFail("n2 has no firewall", "203.0.113.2:8081")
 	h.run("n2", "nft -f /etc/dengine/firewall.nft")

@@ -87,6 +87,16 @@ func (d *document) excerpt(start, end string) string {
 	return start + text
 }
 
+// excerptFrom returns the text from start to the end of the document.
+func (d *document) excerptFrom(start string) string {
+	d.t.Helper()
+	_, rest, found := strings.Cut(d.text, start)
+	if !found {
+		d.t.Fatalf("the document does not contain %q", start)
+	}
+	return start + rest
+}
+
 // run executes the document's commands in order and checks their output.
 //
 // In a console block, each command is preceded by a prompt, which may include a hostname, and

@@ -151,9 +151,6 @@ func TestLocalClusterGuideHasWorkingCommands(t *testing.T) {
 // TestOperations runs the commands in the operator guides, in order, on simulated hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	if _, err := harness.LookPath("jq"); err != nil {
-		harness.Skip(t, err)
-	}
 	doc := openDocument(t, "docs/operating/install.md")
 	doc.hosts = startHosts(t, doc.programs)
 	doc.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
@@ -162,10 +159,15 @@ func TestOperations(t *testing.T) {
 
 	runChecklist(doc)
 
-	doc.text = readPages(t, "docs/operating/security.md", "docs/operating/monitoring.md",
-		"docs/operating/maintenance.md", "docs/operating/recovery.md")
-	doc.text = strings.Replace(doc.text, doc.excerpt("## Old nodes that return", "\n## "), "", 1) // see oldnodes_test.go
-	doc.run()
+	doc.runExcerpt(readPages(t, "docs/operating/security.md", "docs/operating/monitoring.md", "docs/operating/maintenance.md"))
+
+	doc.text = readPages(t, "docs/operating/backups.md")
+	doc.runExcerpt(doc.excerpt("# Backups", "## Undoing a mistaken delete"))
+	doc.runCommand("n1", kvOnHost+"delete --prefix col", []string{"deleted 1 key"})
+	doc.runExcerpt(doc.excerptFrom("## Undoing a mistaken delete"))
+
+	doc.text = readPages(t, "docs/operating/recovery.md")
+	doc.runExcerpt(doc.excerpt("# Recovery", "## Old nodes that return")) // oldnodes_test.go has the rest
 
 	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
 	checkFirewall(t, doc.hosts)

@@ -126,6 +126,19 @@ func (h *hosts) run(host, command string) {
 	}
 }
 
+// output is like run, but returns the command's standard output.
+func (h *hosts) output(host, command string) string {
+	h.t.Helper()
+	var stderr strings.Builder
+	cmd := h.get(host).Command(command)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		h.t.Fatalf("%s$ %s: %v\n%s", host, command, err, &stderr)
+	}
+	return string(out)
+}
+
 // systemctl runs a systemctl command, or emulates it if the hosts do not run systemd.
 func (h *hosts) systemctl(host string, words []string) {
 	h.t.Helper()

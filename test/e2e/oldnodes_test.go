@@ -1,178 +1,248 @@
 package e2e
 
 import (
+	"encoding/json"
+	"fmt"
 	"os"
-	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // These tests follow "Old nodes that return" in docs/operating/recovery.md on simulated hosts.
 
 const kvOnHost = "dengine-node kv --at /var/lib/dengine "
 
-func TestGuideReappliesLostWritesAfterRecovery(t *testing.T) {
+// The recovered node has writes that the others never saw, although their export has the higher term.
+// Copying that export's side of each difference would delete a paid order and revive a revoked login.
+func TestGuideFindsLostWritesAfterRecovery(t *testing.T) {
 	t.Parallel()
-	doc := startWithLostWrites(t)
+	doc := installForRecovery(t)
+	writeOnlyToN2(doc)
+	makeLostWrites(doc)
+	doc.hosts.run("n2", "nft delete table inet cut")
 
 	// The guide expects a single key.
 	doc.runExcerpt(strings.ReplaceAll(doc.excerpt("## The majority is lost", "\n## "), " 1 key", " … keys"))
+	copyBetweenHosts(doc.hosts, "start.json", "n2", "n1")
 
-	checkLostWritesAreReapplied(doc)
+	findLostWrites(doc, []string{
+		"< balance 100", "> balance 40", "< job 100", "> login 100", "< order/7 paid", "> order/8 paid",
+		"> stock 100", "< stock 99", "> /w== binary",
+	})
 }
 
-func TestGuideReappliesLostWritesAfterRestore(t *testing.T) {
+func TestGuideFindsLostWritesAfterRestore(t *testing.T) {
 	t.Parallel()
-	doc := startWithLostWrites(t)
+	doc := installForRecovery(t)
+	doc.hosts.run("n1", "dengine-node backup --out dengine.backup")
+	makeLostWrites(doc)
 
 	doc.runExcerpt(doc.excerpt("## Restoring\n", "\n### "))
-	doc.runExcerpt(doc.excerpt("## Testing a backup", "```console"))
-	doc.runExcerpt(doc.text[strings.Index(doc.text, "### Converting a backup to JSON"):])
-	copyBetweenHosts(doc.hosts, "start.json", "n1", "n2")
 
-	checkLostWritesAreReapplied(doc)
+	// To convert the backup, export it before the trial node is stopped.
+	export := strings.Replace(doc.excerpt("dengine-node backup --at trial", "`"), "FILE", "start.json", 1)
+	trial := doc.excerpt("## Testing a backup", "\n## ")
+	doc.runExcerpt(strings.Replace(trial, "n1$ kill", "n1$ "+export+"\nn1$ kill", 1))
+
+	findLostWrites(doc, []string{"< balance 100", "> balance 40", "< job 100", "> order/8 paid", "> /w== binary"})
 }
 
-// An export that is older than the starting point, or incomplete, differs from it too. The ETags
-// would match, so only the script can keep those differences out of the new cluster.
-func TestGuideComparesOnlyMatchingExports(t *testing.T) {
+// Empty output means that nothing was lost, so comparing a binary backup must print something.
+func TestGuideComparisonReportsBinaryFiles(t *testing.T) {
 	t.Parallel()
-	doc := openRecoveryGuide(t)
-	script := doc.excerpt("# /root/reapply.jq", "```")
-	if err := os.WriteFile(filepath.Join(doc.dir, "reapply.jq"), []byte(script), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	compare := doc.excerpt("(umask 077 && jq ", "\n") + "; cat reapply.sh"
-	doc.runCommand("", `echo '{"cluster":"a","index":10,"term":3,"keys":1} {"key":"k","value":"1","etag":"9"}' >start.json`, nil)
+	doc := openDocument(t, "docs/operating/recovery.md")
+	doc.runConsoleBlock(`
+$ dengine-up --nodes 1 --lb none --data-dir cluster
+ready after
+$ dengine-node backup --at cluster/n1 --out binary
+$ dengine-node backup --at cluster/n1 --format json --out json`)
+	compare := doc.excerpt("diff start.json", "\n")
 
-	for header, want := range map[string]string{
-		`"cluster":"a","index":11,"term":3,"keys":1`: "--if-match 9",
-		`"cluster":"a","index":9,"term":3,"keys":1`:  "the export is older",
-		`"cluster":"a","index":11,"term":2,"keys":1`: "the export is older",
-		`"cluster":"a","index":11,"term":3,"keys":2`: "incomplete",
-		`"cluster":"b","index":11,"term":3,"keys":1`: "different clusters",
-
-		// These clusters were themselves recovered from the first.
-		`"cluster":"b","index":99,"term":9,"keys":1,"lineage":[{"cluster":"a","index":10,"term":3}]`: "--if-match 9",
-		`"cluster":"b","index":99,"term":9,"keys":1,"lineage":[{"cluster":"a","index":9,"term":3}]`:  "the export is older",
-	} {
-		doc.runCommand("", `echo '{`+header+`} {"key":"k","value":"2","etag":"12"}' >old-n1.json`, nil)
-		doc.runCommand("", compare, []string{want})
-	}
+	doc.runCommand("", "cp binary start.json && cp json old-n1.json && "+compare, []string{"Binary files"})
+	doc.runCommand("", "cp json start.json && cp binary old-n1.json && "+compare, []string{"Binary files"})
 }
 
 func TestGuideLiftsFence(t *testing.T) {
 	t.Parallel()
-	doc := startWithLostWrites(t)
-	doc.runConsoleBlock(`
-n2$ systemctl stop dengine-node
-n2$ dengine-node recover --config /etc/dengine/node.toml --yes
-n2$ systemctl start dengine-node
-lb$ systemctl restart dengine-lb
-lb$ curl -X PUT 10.0.0.9:8080/kv/colour -d red`)
+	doc := installForRecovery(t)
+	doc.hosts.systemctl("n2", []string{"stop", "dengine-node"})
+	makeLostWrites(doc)
+	recoverByMistake(doc)
 	startFenced(doc, "n1")
 	startFenced(doc, "n3")
 
-	doc.runExcerpt(doc.excerpt("### Lifting a fence", "\n## "))
+	doc.runExcerpt(doc.excerptFrom("### Lifting a fence"))
 
-	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/updated", []string{`{"value":"lost"}`})
+	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
 }
 
-// openRecoveryGuide returns the guides for installing and recovering a cluster.
-func openRecoveryGuide(t *testing.T) *document {
-	t.Helper()
-	if _, err := harness.LookPath("jq"); err != nil {
-		harness.Skip(t, err)
-	}
-	return openDocument(t, "docs/operating/install.md", "docs/operating/recovery.md")
-}
-
-// startWithLostWrites installs a cluster and makes writes that reach neither n2 nor n1's
-// dengine.backup. It then stops n1 and n3, and leaves n2 running without a majority.
-func startWithLostWrites(t *testing.T) *document {
-	t.Helper()
-	doc := openRecoveryGuide(t)
-	h := startHosts(t, doc.programs)
-	doc.hosts = h
-	doc.runExcerpt(doc.excerpt("## Starting the nodes", "## Running two balancers"))
-	for _, key := range []string{"updated", "deleted", "balance", "deleted-since", "job", "banned"} {
-		h.run("n2", kvOnHost+"put "+key+" original")
-	}
-	h.run("n2", kvOnHost+"put --ttl 1h login original")
-	h.run("n2", kvOnHost+"get login # so that n2 has applied every write")
-	h.run("n1", "dengine-node backup --out dengine.backup")
-	h.systemctl("n2", []string{"stop", "dengine-node"})
-
-	for _, key := range []string{"updated", "created", "balance", "both-created", "deleted-since"} {
-		h.run("n1", kvOnHost+"put "+key+" lost")
-	}
-	h.run("n1", kvOnHost+"delete deleted")
-	h.run("n1", kvOnHost+"delete banned")
-	h.run("n1", kvOnHost+"delete login")
-	h.run("n1", kvOnHost+"put --ttl 1h lock lost")
-	for key, value := range awkwardValues {
-		h.run("n1", value+" | "+kvOnHost+"put -- "+key)
-	}
-	h.run("n1", kvOnHost+`put "$(printf 'two\ntouch pwned')" lost`)
-	h.run("n3", kvOnHost+"get lock # so that n3 has applied every write")
-
-	h.systemctl("n3", []string{"stop", "dengine-node"})
+// Once n3's disk is gone, n1 needs n2's old data for a majority. That data also has the only copy of a write.
+func TestGuideLiftsFenceWithDataThatRecoverKept(t *testing.T) {
+	t.Parallel()
+	doc := installForRecovery(t)
+	h := doc.hosts
 	h.systemctl("n1", []string{"stop", "dengine-node"})
-	h.systemctl("n2", []string{"start", "--no-block", "dengine-node"})
-	doc.runCommand("n2", "dengine-node backup --stale --at /var/lib/dengine --out /root/started.backup", nil)
+	h.run("n2", kvOnHost+"put balance 40")
+	h.systemctl("n3", []string{"stop", "dengine-node"})
+	h.run("n3", "rm -r /var/lib/dengine/*")
+
+	// Each recovery leaves its own before- directory.
+	h.systemctl("n2", []string{"stop", "dengine-node"})
+	recoverByMistake(doc)
+	h.systemctl("n2", []string{"stop", "dengine-node"})
+	recoverByMistake(doc)
+	startFenced(doc, "n1")
+
+	doc.runExcerpt(doc.excerpt("### Lifting a fence", "5. **"))
+	putBack := doc.excerpt("mv /var/lib/dengine.old-XXXX/before-", "`")
+	h.run("n2", strings.Replace(putBack, "/var/lib/dengine.old-XXXX/before-YYYY", chooseBeforeDir(h), 1))
+	doc.runExcerpt(doc.excerptFrom("5. **Delete `succeeded.json`"))
+
+	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
+}
+
+// installForRecovery installs a cluster with a few keys, and returns the guides for repairing it.
+func installForRecovery(t *testing.T) *document {
+	t.Helper()
+	doc := openDocument(t, "docs/operating/install.md", "docs/operating/backups.md", "docs/operating/recovery.md")
+	doc.hosts = startHosts(t, doc.programs)
+	doc.runExcerpt(doc.excerpt("## Starting the nodes", "## Running two balancers"))
+
+	for _, key := range []string{"balance", "job", "login", "stock"} {
+		doc.hosts.run("n1", kvOnHost+"put "+key+" 100")
+	}
+	for _, host := range []string{"n1", "n2", "n3"} {
+		doc.hosts.run(host, kvOnHost+"get stock # so that it has applied every write")
+	}
 	return doc
 }
 
-// awkwardValues maps keys to the commands that print their values. Both are shell text.
-var awkwardValues = map[string]string{
-	"binary":                  `printf '\377\000'`,
-	"empty":                   `printf ''`,
-	"lines":                   `printf 'a\000b\n\n'`,
-	`"-it's \$(touch pwned)"`: `printf %s "-'\$(touch pwned) \\n é"`,
+// writeOnlyToN2 cuts n2 off while it leads, and has it log a transaction that no other node receives.
+// To reconnect n2, delete its nftables table "cut".
+func writeOnlyToN2(doc *document) {
+	h := doc.hosts
+	h.writeFile(h.get("n2"), "/root/write.sh", `
+		nft 'add rule inet cut input ip saddr { n1, n3 } drop; add rule inet cut output ip daddr { n1, n3 } drop'
+		exec curl localhost:8081/kv/txn -H 'Content-Type: application/json' \
+			-d '{"then":[{"put":"order/7","value":"paid"},{"put":"stock","value":"99"},{"delete":"login"}]}'`)
+	h.run("n2", "nft add table inet cut")
+	h.run("n2", "nft 'add chain inet cut input { type filter hook input priority filter; }'")
+	h.run("n2", "nft 'add chain inet cut output { type filter hook output priority filter; }'")
+	logged := func() bool {
+		return strings.Contains(h.output("n2", "dengine-node backup --stale --format json"), "order/7")
+	}
+
+	// If n2 steps down before the transaction arrives, it logs nothing, so try again.
+	harness.Until(doc.t, "n2 to log the transaction", func() bool {
+		h.run("n2", "nft flush table inet cut")
+		h.transfer("n2")
+
+		write := doc.startJob("n2", "sh write.sh")
+		defer write.Kill()
+		harness.Until(doc.t, "the transaction to be logged or refused", func() bool { return logged() || !write.Running() })
+		return logged()
+	})
 }
 
-// checkLostWritesAreReapplied changes some keys in the new cluster, brings back n1 with its old
-// data, and follows the guide while a client keeps writing.
-func checkLostWritesAreReapplied(doc *document) {
+// makeLostWrites has n1 and n3 acknowledge some writes, and then stops them.
+func makeLostWrites(doc *document) {
 	h := doc.hosts
-	for _, key := range []string{"balance", "both-created", "banned"} {
-		h.run("n2", kvOnHost+"put "+key+" newer")
-	}
-	h.run("n2", kvOnHost+"delete deleted-since")
-	h.run("n2", kvOnHost+"delete job")
+	h.run("n1", kvOnHost+"put balance 40")
+	h.run("n1", kvOnHost+"put order/8 paid")
+	h.run("n1", kvOnHost+"delete job")
+	h.run("n1", kvOnHost+`put "$(printf '\377')" binary`)
+	h.run("n3", kvOnHost+"get order/8 # so that n3 has applied every write")
+
+	h.systemctl("n3", []string{"stop", "dengine-node"})
+	h.systemctl("n1", []string{"stop", "dengine-node"})
+}
+
+// findLostWrites brings back n1 with its old data, and follows the guide while a client keeps writing.
+// The comparison must list the wanted differences, and the new cluster's keys must stay as they are.
+func findLostWrites(doc *document, want []string) {
+	t, h := doc.t, doc.hosts
+	h.run("n2", kvOnHost+"put balance 70")
+	before := h.output("n2", kvOnHost+"list --json")
 	load := doc.startJob("lb", "dengine-up load --at 10.0.0.9:8080 --rate 100")
-	harness.Until(doc.t, "the load to start", func() bool { return strings.Contains(load.Log(), " ms") })
+	harness.Until(t, "the load to start", func() bool { return strings.Contains(load.Log(), " ms") })
 
 	h.systemctl("n1", []string{"stop", "dengine-node"})
 	h.run("n1", "mkdir new-data && mv /var/lib/dengine/* new-data && mv /var/lib/dengine.old-*/* /var/lib/dengine")
 	startFenced(doc, "n1")
 
 	doc.runExcerpt(strings.ReplaceAll(doc.excerpt("### Reading data that was moved aside", "\n### "), "XXXX", "*"))
-	h.run("n3", "grep both-created old-n3.json")
-	doc.runExcerpt(doc.excerpt("1. **Export from every old node", "2. **"))
-	copyBetweenHosts(h, "old-n1.json", "n1", "n2")
-	doc.runExcerpt(doc.excerpt("2. **Choose the newest export", "\n### "))
+	doc.runExcerpt(doc.excerpt("### Finding lost writes", "\n### "))
 
-	for key, want := range map[string]string{
-		"updated": "lost", "created": "lost", "balance": "newer", "both-created": "newer", "banned": "newer", "login": "original",
-	} {
-		doc.runCommand("n1", kvOnHost+"get "+key, []string{want})
+	compare := doc.excerpt("diff start.json", "\n")
+	copyBetweenHosts(h, "old-n3.json", "n3", "n1")
+	for _, export := range []string{"old-n1.json", "old-n3.json"} {
+		out := h.output("n1", "export LC_ALL=C; "+strings.Replace(compare, "old-n1.json", export, 1))
+		if diff := cmp.Diff(want, parseComparison(t, out)); diff != "" {
+			t.Errorf("differences in %s (-want +got):\n%s", export, diff)
+		}
 	}
-	for _, key := range []string{"deleted", "deleted-since", "job", "lock"} {
-		h.run("n1", kvOnHost+"get "+key+"; test $? = 2 # must not exist")
-	}
-	for key, value := range awkwardValues {
-		h.run("n1", value+" >want && "+kvOnHost+"get -- "+key+" | cmp - want")
-	}
-	h.run("n2", "test ! -e pwned")
-	doc.runCommand("n2", "grep '^#' reapply.sh", []string{"--if-absent --ttl … 'lock'", "delete … 'login'", "kv txn: …two"})
 
-	load.Stop()
+	load.Stop() // it deletes its own keys
 	if err := doc.matchOutput(load.Log(), []string{"none failed", "all applied exactly once"}); err != nil {
-		doc.t.Errorf("%v:\n%s", err, load.Log())
+		t.Errorf("%v:\n%s", err, load.Log())
 	}
+	if diff := cmp.Diff(before, h.output("n1", kvOnHost+"list --json")); diff != "" {
+		t.Errorf("the new cluster's keys (-before +after):\n%s", diff)
+	}
+}
+
+// parseComparison shortens each line of the guide's comparison to the form "< key value". It fails the
+// test on any other line, such as a backup's header with the cluster's secret key.
+func parseComparison(t *testing.T, out string) (differences []string) {
+	t.Helper()
+	for line := range strings.Lines(out) {
+		var item struct {
+			Key       string `json:"key"`
+			KeyBase64 string `json:"key_base64"`
+			Value     string `json:"value"`
+			ETag      string `json:"etag"`
+			Writes    int    `json:"writes"`
+		}
+		side, text, _ := strings.Cut(line, " ")
+		decoder := json.NewDecoder(strings.NewReader(text))
+		decoder.DisallowUnknownFields()
+		if err := decoder.Decode(&item); err != nil {
+			t.Fatalf("the comparison printed %q, which is not a key: %v", line, err)
+		}
+		differences = append(differences, fmt.Sprintf("%s %s%s %s", side, item.Key, item.KeyBase64, item.Value))
+	}
+	return differences
+}
+
+// recoverByMistake starts a new cluster from n2, which must be stopped, and writes to it.
+func recoverByMistake(doc *document) {
+	doc.runConsoleBlock(`
+n2$ dengine-node recover --config /etc/dengine/node.toml --yes
+n2$ systemctl start dengine-node
+lb$ systemctl restart dengine-lb
+lb$ curl -X PUT 10.0.0.9:8080/kv/colour -d red
+{}`)
+}
+
+// chooseBeforeDir returns the directory on n2 whose node.json starts with the same cluster as n1's.
+func chooseBeforeDir(h *hosts) string {
+	h.t.Helper()
+	const firstCluster = `grep --max-count 1 '"cluster"' `
+	want := h.output("n1", firstCluster+"/var/lib/dengine/node.json")
+
+	dirs := strings.Fields(h.output("n2", "echo /var/lib/dengine.old-*/before-*"))
+	if len(dirs) != 2 {
+		h.t.Fatalf("n2 has the directories %q, want two", dirs)
+	}
+	dirs = slices.DeleteFunc(dirs, func(dir string) bool { return h.output("n2", firstCluster+dir+"/node.json") != want })
+	if len(dirs) != 1 {
+		h.t.Fatalf("the directories %q match n1's cluster, want one", dirs)
+	}
+	return dirs[0]
 }
 
 // startFenced starts a node that has the old cluster's data, and waits until it has been fenced.

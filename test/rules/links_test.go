@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -16,6 +17,8 @@ var (
 	relativeLinkRE = regexp.MustCompile(`(?:\]\(|src=")([^):"]+)[)"]`)
 	// installedLinkRE matches the URL of a document installed by the OS package.
 	installedLinkRE = regexp.MustCompile(`file:///usr/share/doc/dengine/(\S+)`)
+	// quotedHeadingRE matches a message's reference to a section, with or without quotation marks.
+	quotedHeadingRE = regexp.MustCompile(`(?:"([\w ]+)\\?"|see ([A-Z]\w+)) in (docs/\S+\.md)`)
 	headingRE       = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	nonAnchorCharRE = regexp.MustCompile(`[^\pL\pN _-]`)
 )
@@ -63,6 +66,26 @@ func TestLinksInInstalledDocsResolve(t *testing.T) {
 	}
 }
 
+// Operators follow these references during an outage, so a section must not move without its messages.
+func TestSectionsNamedInMessagesExist(t *testing.T) {
+	t.Parallel()
+	root := os.DirFS("../..")
+	numReferences := 0
+	eachFile(t, func(file string, text []byte) {
+		if path.Ext(file) != ".go" {
+			return
+		}
+		for _, match := range quotedHeadingRE.FindAllStringSubmatch(string(text), -1) {
+			numReferences++
+			checkTarget(t, root, file, match[3]+"#"+anchorFor(cmp.Or(match[1], match[2])))
+		}
+	})
+
+	if numReferences == 0 {
+		t.Error("found no references to sections in the Go files")
+	}
+}
+
 // checkLinks verifies the relative links in a Markdown file.
 func checkLinks(t *testing.T, root fs.FS, file, text string) {
 	t.Helper()
@@ -96,8 +119,11 @@ func checkTarget(t *testing.T, root fs.FS, source, target string) {
 // headingAnchors returns the anchors that GitHub generates for a Markdown document's headings.
 func headingAnchors(text string) (anchors []string) {
 	for _, title := range firstGroups(headingRE, codeBlockRE.ReplaceAllString(text, "")) {
-		title = nonAnchorCharRE.ReplaceAllString(strings.ToLower(title), "")
-		anchors = append(anchors, strings.ReplaceAll(title, " ", "-"))
+		anchors = append(anchors, anchorFor(title))
 	}
 	return anchors
+}
+
+func anchorFor(title string) string {
+	return strings.ReplaceAll(nonAnchorCharRE.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
 }
