@@ -182,8 +182,8 @@ func TestNginxEnforcesUsersAccessRules(t *testing.T) {
 	}
 }
 
-// We recommend tokens for this, because other edits to @leader can let strangers write. Users who have
-// made one of these edits must stay protected all the same.
+// These rules restrict only writes. The guide recommends tokens instead, because similar edits to
+// @leader, such as "address or password", let strangers write.
 func TestNginxEnforcesRulesForWrites(t *testing.T) {
 	t.Parallel()
 	proxy := proxyNamed(t, "nginx")
