@@ -67,6 +67,34 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	waitForOutput("other", "kv get colour", "blue")
 }
 
+// A node that continues a pattern need not be in any list, unlike one whose own settings name it.
+func TestDoctorReportsOnlyOutdatedListsAfterGrowing(t *testing.T) {
+	t.Parallel()
+	doc := openDocument(t)
+	doc.hosts = startHosts(t, doc.programs)
+	h := doc.hosts
+	h.writeFileOnAll("/etc/hosts", "10.0.0.1 n1\n10.0.0.2 n2\n10.0.0.3 n3\n10.0.0.4 n4\n")
+	h.writeFileOnAll("/etc/nsswitch.conf", "hosts: files\n") // there is no DNS server to say that n5 doesn't exist
+	h.writeFileOnAll("/etc/dengine/node.toml", `cluster = "n{1..3}"`)
+
+	// Don't require a clean report, since a busy machine can cause disk and timer warnings.
+	doc.runConsoleBlock(`
+n1$ systemctl start --no-block dengine-node
+n2$ systemctl start --no-block dengine-node
+n3$ systemctl start dengine-node
+n4$ systemctl start dengine-node
+n1$ dengine-node doctor
+members   4 of 4 serving
+settings  consistent across members`)
+
+	h.writeFileOnAll("/etc/dengine/node.toml", `cluster = "n1,n2,n3,n4"`)
+	h.writeFile(h.get("n1"), "/etc/dengine/node.toml", `cluster = "n1,n2,n3"`)
+	for _, host := range []string{"n1", "n2", "n3", "n4"} {
+		h.systemctl(host, []string{"restart", "dengine-node"})
+	}
+	doc.runCommand("n1", "dengine-node doctor", []string{"! the list of members is outdated: n4 is missing (n1)"})
+}
+
 // Each host behind a round-robin name would take it for its own, and start a separate cluster.
 func TestNewNodeRefusesNameThatItSharesWithAnotherHost(t *testing.T) {
 	t.Parallel()
