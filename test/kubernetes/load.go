@@ -81,6 +81,20 @@ func (c *cluster) recentStats(n int) (lines []loadStats, err error) {
 	return lines, nil
 }
 
+// countErrors returns the number of requests that have failed so far. The load must be running.
+func (c *cluster) countErrors() (n int) {
+	var lines []loadStats
+	c.waitFor("the load's statistics", func() (err error) {
+		lines, err = c.recentStats(1000)
+		return err
+	})
+
+	for _, s := range lines {
+		n += s.Errors
+	}
+	return n
+}
+
 // waitForProgress waits until the load has run for another three consecutive seconds without an
 // error or stall.
 func (c *cluster) waitForProgress() {
