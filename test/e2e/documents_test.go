@@ -167,7 +167,7 @@ func TestOperations(t *testing.T) {
 	doc.runExcerpt(doc.excerptFrom("## Undoing a mistaken delete"))
 
 	doc.text = readPages(t, "docs/operating/recovery.md")
-	doc.runExcerpt(doc.excerpt("# Recovery", "## Old nodes that return")) // oldnodes_test.go has the rest
+	doc.runExcerpt(doc.excerpt("# Recovery", "## Old nodes that return")) // the TestGuide tests follow the rest
 
 	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
 	checkFirewall(t, doc.hosts)

@@ -169,6 +169,9 @@ func (h *hosts) systemctl(host string, words []string) {
 		u.Kill()
 		u.start(h.t, h.all[host], name) // Restart=on-failure
 	case "enable", "start":
+		if u.Process != nil && u.Running() {
+			return
+		}
 		u.start(h.t, h.all[host], name)
 	case "disable", "stop":
 		u.Stop()

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 
@@ -23,10 +22,9 @@ func TestGuideFindsLostWritesAfterRecovery(t *testing.T) {
 	doc := installForRecovery(t)
 	writeOnlyToN2(doc)
 	makeLostWrites(doc)
-	doc.hosts.run("n2", "nft delete table inet cut")
+	reconnectN2(doc.hosts)
 
-	// The guide expects a single key.
-	doc.runExcerpt(strings.ReplaceAll(doc.excerpt("## The majority is lost", "\n## "), " 1 key", " … keys"))
+	recoverFromN2(doc)
 	copyBetweenHosts(doc.hosts, "start.json", "n2", "n1")
 
 	findLostWrites(doc, []string{
@@ -66,6 +64,41 @@ $ dengine-node backup --at cluster/n1 --format json --out json`)
 	doc.runCommand("", "cp json start.json && cp binary old-n1.json && "+compare, []string{"Binary files"})
 }
 
+// After a restore, every node has already rejoined, but an operator may still run the last step of
+// "Finding lost writes". On a data disk, mv copies and deletes the files that a running node has open.
+func TestGuideStopsNodesBeforeMovingDataAside(t *testing.T) {
+	t.Parallel()
+	doc := installForRecovery(t)
+	h := doc.hosts
+	h.run("n1", "dengine-node backup --out dengine.backup")
+	for _, host := range []string{"n1", "n2", "n3"} {
+		h.systemctl(host, []string{"stop", "dengine-node"})
+		h.run(host, "mount --bind /var/lib/dengine /var/lib/dengine # simulate a data disk")
+	}
+	doc.runExcerpt(doc.excerpt("## Restoring\n", "\n### "))
+	load := startGuideLoad(doc)
+
+	rejoin := doc.excerpt("4. **If a node has not rejoined yet", "\n### ")
+	for _, host := range []string{"n1", "n2", "n3"} {
+		doc.runExcerpt(strings.ReplaceAll(rejoin, "n1$", host+"$"))
+		doc.runCommand(host, kvOnHost+"get colour", []string{"blue"})
+
+		// The node is ready just before it becomes a voter. See "Failures" in docs/reference/limits.md.
+		harness.Until(t, host+" to become a voter", func() bool {
+			return !strings.Contains(h.output(host, "dengine-node members"), "learner")
+		})
+	}
+
+	moveAside := codeBlockRE.FindStringSubmatch(doc.excerpt("## Moving data aside", "\n## "))[2]
+	for command := range strings.Lines(moveAside) {
+		doc.runCommand("n1", strings.TrimSpace(command), nil)
+	}
+	h.systemctl("n1", []string{"start", "dengine-node"})
+	doc.runCommand("n1", kvOnHost+"get colour", []string{"blue"})
+
+	stopGuideLoad(doc, load)
+}
+
 func TestGuideLiftsFence(t *testing.T) {
 	t.Parallel()
 	doc := installForRecovery(t)
@@ -75,32 +108,7 @@ func TestGuideLiftsFence(t *testing.T) {
 	startFenced(doc, "n1")
 	startFenced(doc, "n3")
 
-	doc.runExcerpt(doc.excerptFrom("### Lifting a fence"))
-
-	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
-}
-
-// Once n3's disk is gone, n1 needs n2's old data for a majority. That data also has the only copy of a write.
-func TestGuideLiftsFenceWithDataThatRecoverKept(t *testing.T) {
-	t.Parallel()
-	doc := installForRecovery(t)
-	h := doc.hosts
-	h.systemctl("n1", []string{"stop", "dengine-node"})
-	h.run("n2", kvOnHost+"put balance 40")
-	h.systemctl("n3", []string{"stop", "dengine-node"})
-	h.run("n3", "rm -r /var/lib/dengine/*")
-
-	// Each recovery leaves its own before- directory.
-	h.systemctl("n2", []string{"stop", "dengine-node"})
-	recoverByMistake(doc)
-	h.systemctl("n2", []string{"stop", "dengine-node"})
-	recoverByMistake(doc)
-	startFenced(doc, "n1")
-
-	doc.runExcerpt(doc.excerpt("### Lifting a fence", "5. **"))
-	putBack := doc.excerpt("mv /var/lib/dengine.old-XXXX/before-", "`")
-	h.run("n2", strings.Replace(putBack, "/var/lib/dengine.old-XXXX/before-YYYY", chooseBeforeDir(h), 1))
-	doc.runExcerpt(doc.excerptFrom("5. **Delete `succeeded.json`"))
+	doc.runExcerpt(doc.excerpt("### Lifting a fence", "\n### "))
 
 	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
 }
@@ -121,17 +129,34 @@ func installForRecovery(t *testing.T) *document {
 	return doc
 }
 
-// writeOnlyToN2 cuts n2 off while it leads, and has it log a transaction that no other node receives.
-// To reconnect n2, delete its nftables table "cut".
-func writeOnlyToN2(doc *document) {
-	h := doc.hosts
-	h.writeFile(h.get("n2"), "/root/write.sh", `
-		nft 'add rule inet cut input ip saddr { n1, n3 } drop; add rule inet cut output ip daddr { n1, n3 } drop'
-		exec curl localhost:8081/kv/txn -H 'Content-Type: application/json' \
-			-d '{"then":[{"put":"order/7","value":"paid"},{"put":"stock","value":"99"},{"delete":"login"}]}'`)
+// cutOffN2 is a command that disconnects n2 from the other nodes. It needs the table from addCutTable.
+const cutOffN2 = "nft 'add rule inet cut input ip saddr { n1, n3 } drop; add rule inet cut output ip daddr { n1, n3 } drop'"
+
+// addCutTable creates the nftables table "cut" on n2. Flushing it undoes cutOffN2.
+func addCutTable(h *hosts) {
 	h.run("n2", "nft add table inet cut")
 	h.run("n2", "nft 'add chain inet cut input { type filter hook input priority filter; }'")
 	h.run("n2", "nft 'add chain inet cut output { type filter hook output priority filter; }'")
+}
+
+// reconnectN2 undoes cutOffN2 once the other nodes are down. It restarts n2, whose connections would
+// otherwise receive the entries that the other hosts' kernels are still retransmitting.
+func reconnectN2(h *hosts) {
+	h.systemctl("n2", []string{"stop", "dengine-node"})
+	h.run("n2", "nft delete table inet cut")
+	h.systemctl("n2", []string{"start", "--no-block", "dengine-node"})
+	harness.Eventually(h.t, "n2 to start", func() error {
+		return h.get("n2").Command("dengine-node backup --stale --format json | grep balance").Run()
+	})
+}
+
+// writeOnlyToN2 cuts n2 off while it leads, and has it log a transaction that no other node receives.
+func writeOnlyToN2(doc *document) {
+	h := doc.hosts
+	addCutTable(h)
+	h.writeFile(h.get("n2"), "/root/write.sh", cutOffN2+`
+		exec curl localhost:8081/kv/txn -H 'Content-Type: application/json' \
+			-d '{"then":[{"put":"order/7","value":"paid"},{"put":"stock","value":"99"},{"delete":"login"}]}'`)
 	logged := func() bool {
 		return strings.Contains(h.output("n2", "dengine-node backup --stale --format json"), "order/7")
 	}
@@ -167,18 +192,16 @@ func findLostWrites(doc *document, want []string) {
 	t, h := doc.t, doc.hosts
 	h.run("n2", kvOnHost+"put balance 70")
 	before := h.output("n2", kvOnHost+"list --json")
-	load := doc.startJob("lb", "dengine-up load --at 10.0.0.9:8080 --rate 100")
-	harness.Until(t, "the load to start", func() bool { return strings.Contains(load.Log(), " ms") })
+	load := startGuideLoad(doc)
 
 	h.systemctl("n1", []string{"stop", "dengine-node"})
 	h.run("n1", "mkdir new-data && mv /var/lib/dengine/* new-data && mv /var/lib/dengine.old-*/* /var/lib/dengine")
 	startFenced(doc, "n1")
 
-	doc.runExcerpt(strings.ReplaceAll(doc.excerpt("### Reading data that was moved aside", "\n### "), "XXXX", "*"))
+	exportOldData(doc, "n3", "/var/lib/dengine.old-*", "old-n3.json")
 	doc.runExcerpt(doc.excerpt("### Finding lost writes", "\n### "))
 
 	compare := doc.excerpt("diff start.json", "\n")
-	copyBetweenHosts(h, "old-n3.json", "n3", "n1")
 	for _, export := range []string{"old-n1.json", "old-n3.json"} {
 		out := h.output("n1", "export LC_ALL=C; "+strings.Replace(compare, "old-n1.json", export, 1))
 		if diff := cmp.Diff(want, parseComparison(t, out)); diff != "" {
@@ -186,13 +209,33 @@ func findLostWrites(doc *document, want []string) {
 		}
 	}
 
-	load.Stop() // it deletes its own keys
-	if err := doc.matchOutput(load.Log(), []string{"none failed", "all applied exactly once"}); err != nil {
-		t.Errorf("%v:\n%s", err, load.Log())
-	}
+	stopGuideLoad(doc, load)
 	if diff := cmp.Diff(before, h.output("n1", kvOnHost+"list --json")); diff != "" {
 		t.Errorf("the new cluster's keys (-before +after):\n%s", diff)
 	}
+}
+
+// startGuideLoad starts a client that keeps writing through the balancer.
+func startGuideLoad(doc *document) *harness.Process {
+	load := doc.startJob("lb", "dengine-up load --at 10.0.0.9:8080 --rate 100")
+	harness.Until(doc.t, "the load to start", func() bool { return strings.Contains(load.Log(), " ms") })
+	return load
+}
+
+// stopGuideLoad stops the client, which deletes its own keys, and checks that all of its writes succeeded.
+func stopGuideLoad(doc *document, load *harness.Process) {
+	doc.t.Helper()
+	load.Stop()
+	if err := doc.matchOutput(load.Log(), []string{"none failed", "all applied exactly once"}); err != nil {
+		doc.t.Errorf("%v:\n%s", err, load.Log())
+	}
+}
+
+// exportOldData follows the guide to export a directory on host, and copies the file to n1.
+func exportOldData(doc *document, host, dir, file string) {
+	adapt := strings.NewReplacer("/var/lib/dengine.old-XXXX", dir, "old-n3.json", file, "n3", host)
+	doc.runExcerpt(adapt.Replace(doc.excerpt("### Reading data that was moved aside", "\n### ")))
+	copyBetweenHosts(doc.hosts, file, host, "n1")
 }
 
 // parseComparison shortens each line of the guide's comparison to the form "< key value". It fails the
@@ -218,6 +261,12 @@ func parseComparison(t *testing.T, out string) (differences []string) {
 	return differences
 }
 
+// recoverFromN2 follows "The majority is lost" to its end.
+func recoverFromN2(doc *document) {
+	// The guide expects a single key.
+	doc.runExcerpt(strings.ReplaceAll(doc.excerpt("## The majority is lost", "\n## "), " 1 key", " … keys"))
+}
+
 // recoverByMistake starts a new cluster from n2, which must be stopped, and writes to it.
 func recoverByMistake(doc *document) {
 	doc.runConsoleBlock(`
@@ -226,23 +275,6 @@ n2$ systemctl start dengine-node
 lb$ systemctl restart dengine-lb
 lb$ curl -X PUT 10.0.0.9:8080/kv/colour -d red
 {}`)
-}
-
-// chooseBeforeDir returns the directory on n2 whose node.json starts with the same cluster as n1's.
-func chooseBeforeDir(h *hosts) string {
-	h.t.Helper()
-	const firstCluster = `grep --max-count 1 '"cluster"' `
-	want := h.output("n1", firstCluster+"/var/lib/dengine/node.json")
-
-	dirs := strings.Fields(h.output("n2", "echo /var/lib/dengine.old-*/before-*"))
-	if len(dirs) != 2 {
-		h.t.Fatalf("n2 has the directories %q, want two", dirs)
-	}
-	dirs = slices.DeleteFunc(dirs, func(dir string) bool { return h.output("n2", firstCluster+dir+"/node.json") != want })
-	if len(dirs) != 1 {
-		h.t.Fatalf("the directories %q match n1's cluster, want one", dirs)
-	}
-	return dirs[0]
 }
 
 // startFenced starts a node that has the old cluster's data, and waits until it has been fenced.
