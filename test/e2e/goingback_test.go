@@ -33,6 +33,9 @@ func TestGuideGoesBackToDataThatRecoverKept(t *testing.T) {
 	recoverFromN2(doc)
 	h.run("n3", "rm -r /var/lib/dengine.old-*")
 
+	// An interrupted export has left a copy of the wrong directory.
+	h.run("n2", `cp -a "$(ls -dt /var/lib/dengine/before-* | head -1)" old-copy`)
+
 	restoreExport(doc, chooseExport(doc, exportAllOldData(doc), cluster))
 
 	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
@@ -111,7 +114,7 @@ func exportAllOldData(doc *document) (exports []exportHeader) {
 		patterns += " /var/lib/dengine/before-*"
 	}
 	for _, host := range []string{"n1", "n2", "n3"} {
-		for i, dir := range strings.Fields(h.output(host, "ls -d "+patterns+" || true")) {
+		for i, dir := range strings.Fields(h.output(host, "ls -dtr "+patterns+" || true")) {
 			file := "old-" + host + ".json"
 			if i > 0 {
 				file = fmt.Sprintf("old-%s-%d.json", host, i)
