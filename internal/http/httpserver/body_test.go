@@ -114,16 +114,17 @@ func TestServerSends100ContinueOnlyIfHandlerWantsBody(t *testing.T) {
 	}
 }
 
-// The handler runs before the body arrives. If it leaves a small body unread, the connection can
-// still be reused.
 func TestHandlerRunsBeforeRequestBodyArrives(t *testing.T) {
 	t.Parallel()
-	s := startServer(t, httpserver.DefaultLimits())
+	l := httpserver.DefaultLimits()
+	l.BodyTimeout = time.Hour // a server that waits for the body must not give up and run the handler
+	s := startServer(t, l)
+
 	c := s.dial(t)
-	c.send("PUT /quick HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
-	c.wantBodies("quick")
-	c.send("abc" + quickGet)
-	c.wantBodies("quick")
+	c.send("PUT /wait HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
+	s.unblock("early")
+	c.send("abc")
+	c.wantBodies("early")
 }
 
 func TestHeaderTimeoutDoesNotApplyToBody(t *testing.T) {
