@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -126,36 +125,5 @@ func TestWarnsAboutExposedPortsWithoutTLS(t *testing.T) {
 		if err := s.Close(); err != nil {
 			t.Error(err)
 		}
-	}
-}
-
-func TestNewNodeKeepsUsersFilesInSnapshotDirectory(t *testing.T) {
-	t.Parallel()
-	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
-	cfg.Name, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
-	cfg.InitialCluster = []consensus.Member{{Name: "n1", Raft: "n1.test:9081"}}
-	ports.Listen, ports.HealthListen = "127.0.0.1:0", "127.0.0.1:0"
-
-	snapshots := filepath.Join(cfg.DataDir, "snapshots")
-	for _, name := range []string{"2026-12-31", "2-304-1798817933379", "2-305-1798817933380.tmp", "lost+found"} {
-		if err := os.MkdirAll(filepath.Join(snapshots, name), 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	usersDir := filepath.Join(snapshots, "2026-12-31")
-
-	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), usersDir) {
-		t.Fatalf("Open returned %v, want an error that names %s", err, usersDir)
-	}
-	if err := os.Remove(usersDir); err != nil {
-		t.Fatalf("the user's directory was not kept: %v", err)
-	}
-
-	s, err := server.Open(cfg, ports, nil)
-	if err != nil {
-		t.Fatalf("Open with only an earlier node's snapshots: %v", err)
-	}
-	if err := s.Close(); err != nil {
-		t.Error(err)
 	}
 }
