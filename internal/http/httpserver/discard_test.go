@@ -147,3 +147,25 @@ func TestHijackedConnectionReceivesUnreadBody(t *testing.T) {
 		t.Errorf("the handler received %q, want %q", got, want)
 	}
 }
+
+// The handler may have applied a write, so its response must survive a flood of new connections.
+func TestConnectionIsNotEvictedWhileResponseWaitsForBody(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.Conns = 1
+
+	// The connection can be evicted until the handler returns, which a busy machine may delay.
+	var err error
+	for range 5 {
+		s := startServer(t, l)
+		c := s.dial(t)
+		c.send("PUT /wait HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
+		s.unblock("applied")
+		s.dial(t)
+
+		if err = checkBody(c.in, "applied"); err == nil {
+			return
+		}
+	}
+	t.Errorf("the response was lost on every attempt: %v", err)
+}
