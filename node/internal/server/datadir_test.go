@@ -90,6 +90,21 @@ func moveAllButSnapshots(t *testing.T, from, to string) {
 	}
 }
 
+// wantRefused checks that Open fails with an error containing want.
+func wantRefused(t *testing.T, cfg engine.Config, ports server.Config, want string) {
+	t.Helper()
+	s, err := server.Open(cfg, ports, nil)
+	if err == nil {
+		t.Error("Open succeeded, want it to refuse the directory")
+		_ = s.Close()
+		return
+	}
+
+	if !strings.Contains(err.Error(), want) {
+		t.Errorf("Open returned %v, want an error containing %q", err, want)
+	}
+}
+
 // If mv runs out of room, it moves the small files and leaves the snapshot, which may be the only
 // copy of the data.
 func TestSnapshotWithoutIdentityIsRefusedAndKept(t *testing.T) {
@@ -101,13 +116,7 @@ func TestSnapshotWithoutIdentityIsRefusedAndKept(t *testing.T) {
 
 	// systemd restarts a node that fails, so the first attempt must not leave an identity behind.
 	for range 2 {
-		s, err := server.Open(cfg, ports, nil)
-		if err == nil {
-			t.Error("Open succeeded, want it to refuse the directory")
-			_ = s.Close()
-		} else if want := "has a snapshot but no node.json"; !strings.Contains(err.Error(), want) {
-			t.Errorf("Open returned %v, want an error containing %q", err, want)
-		}
+		wantRefused(t, cfg, ports, "has a snapshot but no node.json")
 		if _, err := os.Stat(state); err != nil {
 			t.Fatalf("the snapshot was not kept: %v", err)
 		}
@@ -122,6 +131,33 @@ func TestSnapshotWithoutIdentityIsRefusedAndKept(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+// A node that created its identity without seeing the snapshot would delete it at the next start.
+func TestSnapshotIsKeptIfItsDirectoryWasUnreadableAtFirst(t *testing.T) {
+	t.Parallel()
+	cfg, ports := loneNode(t.TempDir())
+	state := restoreSnapshot(t, cfg)
+	moveAllButSnapshots(t, cfg.DataDir, filepath.Join(t.TempDir(), "aside"))
+
+	// Link to a disk that is not mounted yet, because permissions would not stop root.
+	snapshots := filepath.Join(cfg.DataDir, "snapshots")
+	unmounted, mounted := filepath.Join(t.TempDir(), "disk"), filepath.Join(t.TempDir(), "disk")
+	if err := os.Rename(snapshots, unmounted); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Symlink(mounted, snapshots); err != nil {
+		t.Fatal(err)
+	}
+	wantRefused(t, cfg, ports, snapshots)
+
+	if err := os.Rename(unmounted, mounted); err != nil {
+		t.Fatal(err)
+	}
+	wantRefused(t, cfg, ports, "has a snapshot but no node.json")
+	if _, err := os.Stat(state); err != nil {
+		t.Errorf("the snapshot was not kept: %v", err)
 	}
 }
 
