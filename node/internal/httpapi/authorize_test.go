@@ -89,6 +89,19 @@ func TestTokenPermissionsAreEnforced(t *testing.T) {
 	}
 }
 
+// The balancer's own requests have no token, so they must outlive the line for such requests.
+func TestExpiredAnonymousLineLosesOnlyItsPermissions(t *testing.T) {
+	t.Parallel()
+	file, _ := clustertest.TokensFile(t, "shop read:", "- - read:public/ 2020-01-01")
+	c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens = file })
+	proof := "Authorization: " + c.Node.Security().Tokens.Proof()
+
+	wantStatus(t, "read without a token", c.Do("GET", "/kv/public/a", ""), 401)
+	wantStatus(t, "GET /primary", c.Do("GET", protocol.PathPrimary, ""), 200)
+	resp := c.Do("POST", protocol.PathSession, "", proof, protocol.HeaderSession+": "+protocol.NewSession)
+	wantStatus(t, "opening a session as a balancer", resp, 200)
+}
+
 // An anonymous client must not be able to reach a token's idempotency keys by sending the token's
 // name as its Authorization header.
 func TestAnonymousClientsHaveSeparateIdempotencyKeys(t *testing.T) {
