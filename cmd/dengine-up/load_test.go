@@ -1,6 +1,11 @@
 package main_test
 
-import "testing"
+import (
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+)
 
 func TestLoadFailsIfEveryRequestFails(t *testing.T) {
 	t.Parallel()
@@ -11,4 +16,27 @@ func TestLoadFailsIfEveryRequestFails(t *testing.T) {
 	s.expect(1, "dengine-up load --for 1s", "every request failed")
 	s.expect(0, "dengine-up load --for 1s /kv/a", "401")
 	s.run(0, "DENGINE_TOKEN=$(grep -o 'dng_[^ ]*' secret | head -1) dengine-up load --for 1s")
+}
+
+func TestLoadWithholdsTokenIfUserExpectsTLS(t *testing.T) {
+	t.Parallel()
+	var sawToken atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Authorization") != "" {
+			sawToken.Store(true)
+		}
+	}))
+	defer server.Close()
+	s := newSession(t)
+	load := "DENGINE_TOKEN=dng_secret dengine-up load --for 1s --at " + server.Listener.Addr().String() + " /"
+
+	s.expect(0, "DENGINE_CERTS=certs "+load, "not sending DENGINE_TOKEN unencrypted")
+	if sawToken.Load() {
+		t.Error("load sent the token unencrypted although DENGINE_CERTS is set")
+	}
+
+	s.run(0, load)
+	if !sawToken.Load() {
+		t.Error("load withheld the token although DENGINE_CERTS is not set")
+	}
 }

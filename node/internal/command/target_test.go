@@ -2,9 +2,18 @@ package command
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // Without --at, a command either finds a dengine-up node or suggests a value for the flag.
@@ -41,6 +50,88 @@ func TestCommandsLookForLocalNodeIfNoneIsSpecified(t *testing.T) {
 			if got != tt.want {
 				t.Errorf("findNode = %q, want %q", got, tt.want)
 			}
+		})
+	}
+}
+
+// runCommand runs dengine-node with the space-separated arguments in command, followed by extra, and
+// discards its output.
+func runCommand(t *testing.T, command string, extra ...string) error {
+	t.Helper()
+	args := append(strings.Fields("dengine-node "+command), extra...)
+	return run(t.Context(), args, io.Discard, io.Discard, nil)
+}
+
+func TestTokenIsSentUnencryptedOnlyIfNeededAndExpected(t *testing.T) {
+	t.Setenv("DENGINE_TOKEN", "dng_secret")
+	for _, tt := range []struct {
+		command, certs string
+		wantToken      bool
+	}{
+		{"members", "", false}, {"members", "certs", false},
+		{"doctor", "", false}, {"doctor", "certs", false},
+		{"backup", "", true}, {"backup", "certs", false},
+		{"add n4", "", true}, {"add n4", "certs", false},
+		{"remove n4", "", true}, {"remove n4", "certs", false},
+		{"transfer", "", true}, {"transfer", "certs", false},
+	} {
+		t.Run(tt.command+" with DENGINE_CERTS="+tt.certs, func(t *testing.T) {
+			t.Setenv("DENGINE_CERTS", tt.certs)
+			authorization := make(chan string, 1)
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				authorization <- r.Header.Get("Authorization")
+				w.WriteHeader(http.StatusTeapot)
+			}))
+			defer server.Close()
+
+			err := runCommand(t, tt.command, "--at", server.Listener.Addr().String())
+			if !strings.Contains(fmt.Sprint(err), "418") {
+				t.Fatalf("error = %v, want the server's status", err)
+			}
+			if sent := <-authorization != ""; sent != tt.wantToken {
+				t.Errorf("token sent = %t, want %t", sent, tt.wantToken)
+			}
+		})
+	}
+}
+
+// A command that withholds the token explains what to do instead, and that advice works.
+func TestCommandsReachNodeThatRequiresToken(t *testing.T) {
+	dir := t.TempDir()
+	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+		t.Fatal(err)
+	}
+	tokens, secrets := clustertest.TokensFile(t, "ops admin")
+	t.Setenv("DENGINE_TOKEN", secrets[0])
+
+	ports := harness.FreePorts(t, 2)
+	plainAdmin, tlsAdmin := ports[0], ports[1]
+	plainHealth := clustertest.StartSingle(t, func(c *engine.Config) {
+		c.Tokens, c.AdminListen = tokens, plainAdmin
+	}).HealthAddr()
+	tlsHealth := clustertest.StartSingle(t, func(c *engine.Config) {
+		c.Tokens, c.AdminListen, c.Certs = tokens, tlsAdmin, filepath.Join(dir, "n1")
+	}).HealthAddr()
+
+	for _, tt := range []struct {
+		name, command, at   string
+		certsEnv, certsFlag string
+		wantErr             string
+	}{
+		{name: "backup without TLS", command: "backup", at: plainAdmin},
+		{name: "backup that expects TLS", command: "backup", at: plainAdmin, certsEnv: dir, wantErr: "DENGINE_CERTS unset"},
+		{name: "backup without --certs", command: "backup", at: tlsAdmin, certsEnv: dir, wantErr: "add --certs"},
+		{name: "backup over TLS", command: "backup", at: tlsAdmin, certsEnv: dir, certsFlag: dir},
+		{name: "members at a plain admin port", command: "members", at: plainAdmin, wantErr: "against a health port"},
+		{name: "doctor at a plain admin port", command: "doctor", at: plainAdmin, wantErr: "against a health port"},
+		{name: "members at a plain health port", command: "members", at: plainHealth, certsEnv: dir},
+		{name: "members at a protected node's health port", command: "members", at: tlsHealth, certsEnv: dir},
+		{name: "members over TLS", command: "members", at: tlsAdmin, certsFlag: dir},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Setenv("DENGINE_CERTS", tt.certsEnv)
+			err := runCommand(t, tt.command, "--at", tt.at, "--certs", tt.certsFlag)
+			checkError(t, tt.command, err, tt.wantErr)
 		})
 	}
 }
