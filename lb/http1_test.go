@@ -201,6 +201,29 @@ func TestRequestHeadersAreFiltered(t *testing.T) {
 	}
 }
 
+// HAProxy passes on its client's Connection header, which must not remove what HAProxy has added.
+func TestClientCannotRemoveHeadersFromTrustedProxy(t *testing.T) {
+	t.Parallel()
+	addr, requests, _ := recordingBackend(t, okResponse)
+	cfg := serviceConfig(t, addr)
+	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	bal := startBalancer(t, cfg)
+	bal.waitForView(t, 1, addr)
+
+	sendRaw(t, bal.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close, X-Forwarded-For, Remote-User, Keep-Alive\r\n"+
+		"X-Forwarded-For: 192.0.2.1\r\nRemote-User: ada\r\nKeep-Alive: timeout=5\r\n\r\n")
+
+	headers := <-requests
+	for _, want := range []string{"\r\nX-Forwarded-For: 192.0.2.1, 127.0.0.1\r\n", "\r\nRemote-User: ada\r\n"} {
+		if !strings.Contains(headers, want) {
+			t.Errorf("backend received %q, want it to contain %q", headers, want)
+		}
+	}
+	if strings.Contains(headers, "Keep-Alive") {
+		t.Errorf("backend received %q, want no hop-by-hop headers", headers)
+	}
+}
+
 func TestBalancerKeepsXForwardedHeadersFromTrustedProxy(t *testing.T) {
 	t.Parallel()
 	addr, requests, _ := recordingBackend(t, okResponse)
