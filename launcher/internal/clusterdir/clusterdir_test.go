@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
+	"github.com/google/go-cmp/cmp"
 	"go.uber.org/zap"
 )
 
@@ -76,6 +77,26 @@ func TestReusedTemporaryDirectoryIsKept(t *testing.T) {
 
 	if _, err := os.Stat(reused); err != nil {
 		t.Errorf("a directory reused with --data-dir was removed: %v", err)
+	}
+}
+
+// As a glob pattern, tmp[1] would match tmp1 instead of itself.
+func TestTemporaryDirectoriesAreFoundOnlyInGivenParent(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	own := filepath.Join(root, "tmp[1]", tempPrefix+"1")
+	other := filepath.Join(root, "tmp1", tempPrefix+"1")
+	for _, dir := range []string{own, other} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, tempMarkerFile), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if diff := cmp.Diff([]string{own}, FindTemporary(filepath.Dir(own))); diff != "" {
+		t.Errorf("FindTemporary mismatch (-want +got):\n%s", diff)
 	}
 }
 
