@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -48,7 +47,7 @@ func TestErrorsDoNotWrapCauseOfCancellation(t *testing.T) {
 		"TryLock":  func(ctx ctx, db *client.Client) error { return onlyErr(db.TryLock(ctx, "a", time.Minute)) },
 		"Register": func(ctx ctx, db *client.Client) error { return onlyErr(db.Register(ctx, "a", "", time.Minute)) },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(t.Context())
 			defer cancel(nil)
 			db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -28,7 +27,7 @@ func TestUnbatchableCallsShareFewConnectionsDuringStall(t *testing.T) {
 
 	for name, call := range map[string]caller{"GetMany": getMany, "large Put": putLarge, "traced Get": getter(traced, "a")} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T) {
 				end := time.Now().Add(stall)
 				db, requests := batchingClient(t, 0, func(r *http.Request) (*http.Response, error) {
 					return serveAfter(r, time.Until(end))
@@ -54,7 +53,7 @@ func TestUnbatchableCallsShareFewConnectionsDuringStall(t *testing.T) {
 
 // The backlog takes longer than the timeout, so some calls have to fail.
 func TestBacklogDoesNotCostConnections(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db, _ := batchingClient(t, 2*time.Second, func(r *http.Request) (*http.Response, error) {
 			resp, err := serveAfter(r, 180*time.Millisecond)
 			if err != nil {
@@ -74,7 +73,7 @@ func TestBacklogDoesNotCostConnections(t *testing.T) {
 }
 
 func TestRenewalsAndLongPollsDoNotWaitForOtherCalls(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db, _ := batchingClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			body, _ := io.ReadAll(r.Body)
 			isGetMany := r.URL.Path == "/kv/get" && strings.Contains(string(body), ",")

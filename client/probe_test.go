@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -111,7 +110,7 @@ func TestBacklogIsSentInBatchesAfterOutage(t *testing.T) {
 			"writes": writer(context.Background(), client.Put("a", "1", 0)),
 		} {
 			t.Run(name+"/"+kind, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				inVirtualTime(t, func(t *testing.T) {
 					end := time.Now().Add(outage)
 					db, requests := batchingClient(t, time.Minute, func(r *http.Request) (*http.Response, error) {
 						return serve(r, time.Until(end))
@@ -142,7 +141,7 @@ func TestBacklogIsSentInBatchesAfterOutage(t *testing.T) {
 
 // A write that waits for its turn must not be sent so late that its deadline leaves it in doubt.
 func TestWaitingWritesAreReportedAsDefiniteFailures(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		const calls = 500
 		db, _ := batchingClient(t, 2*time.Second, func(r *http.Request) (*http.Response, error) {
 			return rejectAfter(r, 2*roundTripTime)
@@ -156,7 +155,7 @@ func TestWaitingWritesAreReportedAsDefiniteFailures(t *testing.T) {
 // it down further.
 func TestUrgentCallsAreBatchedOnlyInLargeNumbers(t *testing.T) {
 	for calls, wantBatches := range map[int]bool{20: false, 200: true} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			var batched atomic.Bool
 			db, _ := batchingClient(t, 400*time.Millisecond, func(r *http.Request) (*http.Response, error) {
 				if isBatch(r) {

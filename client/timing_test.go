@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -54,7 +53,7 @@ func TestWriteRetryTimeIsBounded(t *testing.T) {
 	// A write could be executed twice if it were retried after the cluster had forgotten its
 	// Idempotency-Key.
 	for timeout, want := range map[time.Duration]time.Duration{0: 15 * time.Second, time.Hour: 5 * time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			db := fakeClient(t, timeout, func(*http.Request) (*http.Response, error) {
 				return respond(http.StatusGatewayTimeout, "")
 			})
@@ -75,7 +74,7 @@ func TestWriteRetryTimeIsBounded(t *testing.T) {
 // Simulate a process that is paused during its first attempt for so long that the cluster forgets
 // the Idempotency-Key.
 func TestWriteIsNotRetriedAfterLongProcessPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		attempts := 0
 		db := fakeClient(t, 0, func(*http.Request) (*http.Response, error) {
 			attempts++
@@ -93,7 +92,7 @@ func TestWriteIsNotRetriedAfterLongProcessPause(t *testing.T) {
 }
 
 func TestWriteSucceedsOnSlowCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			return respondAfter(r, 8*time.Second, writeResponse)
 		})
@@ -121,7 +120,7 @@ func (r slowReader) Read(p []byte) (int, error) {
 // A download that keeps making progress is limited only by the call's timeout.
 func TestSlowDownloadContinuesUntilTimeout(t *testing.T) {
 	for timeout, want := range map[time.Duration]error{time.Hour: nil, time.Minute: client.ErrUnavailable} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			db := fakeClient(t, timeout, func(r *http.Request) (*http.Response, error) {
 				body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","etag":"1"}]}`)}
 				return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
@@ -170,7 +169,7 @@ func TestCallsRespectTimeouts(t *testing.T) {
 		{"Wait", wait, time.Second, ctxTimeout, context.DeadlineExceeded},
 		{"Register", register, time.Second, ctxTimeout, context.DeadlineExceeded},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), ctxTimeout)
 			defer cancel()
 
@@ -190,7 +189,7 @@ func TestCallsRespectTimeouts(t *testing.T) {
 func onlyErr[T any](_ T, err error) error { return err }
 
 func TestWatchFailsOverFromHungServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" && r.URL.Query().Has("wait") {
 				return hangForever(r)
@@ -217,7 +216,7 @@ func TestWatchFailsOverFromHungServer(t *testing.T) {
 // Services often pass in their own requests' contexts, which may be cancelled before an attempt
 // times out. The client must still switch away from a hung server.
 func TestClientAvoidsHungServerAfterCallIsCancelled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
 				return hangForever(r)
@@ -240,7 +239,7 @@ func TestClientAvoidsHungServerAfterCallIsCancelled(t *testing.T) {
 // Each call is too short to fail over by itself, but their waits add up until the client switches
 // servers.
 func TestClientAvoidsHungServerAfterManyShortTimeouts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 50*time.Millisecond, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host == "a:1" {
 				return hangForever(r)
@@ -264,7 +263,7 @@ func TestClientAvoidsHungServerAfterManyShortTimeouts(t *testing.T) {
 func TestClientStaysOnHealthyServerDespiteShortTimeouts(t *testing.T) {
 	limits := []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond}
 	for _, limit := range limits {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			const latency = 600 * time.Millisecond
 			db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 				if r.URL.Host == "b:1" {
@@ -295,7 +294,7 @@ func TestClientStaysOnHealthyServerDespiteShortTimeouts(t *testing.T) {
 // A wait that expires without seeing a change must not make the client switch addresses, since the
 // next one may be dead.
 func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			if r.URL.Host != "a:1" {
 				t.Errorf("client switched to server %s, want it to stay on the first server", r.URL.Host)
@@ -320,7 +319,7 @@ func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
 // attempt, or the outcome would be unknown.
 func TestRejectedWriteIsReportedAsDefiniteFailure(t *testing.T) {
 	for timeout := time.Second; timeout < 3*time.Second; timeout += 7 * time.Millisecond {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			db := fakeClient(t, timeout, func(r *http.Request) (*http.Response, error) {
 				resp, err := respondAfter(r, 20*time.Millisecond, "")
 				if err == nil {
@@ -388,7 +387,7 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 
 // TryLock must read the key within 5 s, but that limit does not apply to Lock.
 func TestLockSucceedsOnSlowCluster(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		db := fakeClient(t, 0, func(r *http.Request) (*http.Response, error) {
 			return respondAfter(r, 4*time.Second, `{"items":[{}],"results":[{"etag":"7"}]}`)
 		})
@@ -404,7 +403,7 @@ func TestLockSucceedsOnSlowCluster(t *testing.T) {
 }
 
 func TestLockRenewsAndExpiresOnSchedule(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		s := &lockServer{writeLatency: time.Second, start: time.Now()}
 		lock, err := fakeClient(t, 0, s.roundTrip).Lock(t.Context(), "a", 100*time.Second)
 		if err != nil {
@@ -438,7 +437,7 @@ func TestLockRenewsAndExpiresOnSchedule(t *testing.T) {
 // If a lock was renewed in time, Release must not report it as lost just because the cluster is
 // down.
 func TestLockIsNotReportedLostIfReleasedDuringOutage(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
 		s := &lockServer{writeLatency: time.Millisecond}
 		lock, err := fakeClient(t, 0, s.roundTrip).Lock(t.Context(), "a", 2*time.Second)
 		if err != nil {
@@ -462,7 +461,7 @@ func TestLockAndRegisterLeaveNoKeyIfCancelled(t *testing.T) {
 		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour) },
 		"Register": func(ctx context.Context, db *client.Client) { _, _ = db.Register(ctx, "a", "up", time.Hour) },
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		inVirtualTime(t, func(t *testing.T) {
 			s := &lockServer{writeLatency: time.Second}
 			ctx, cancel := context.WithTimeout(t.Context(), s.writeLatency/2)
 			defer cancel()
