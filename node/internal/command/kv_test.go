@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/nodetest"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -108,6 +109,7 @@ func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 		"blocking commands survive an outage":              testOutage,
 		"txn prints the response":                          testTxn,
 		"txn is applied once if its response is lost":      testTxnLostResponse,
+		"the status is true if the output fails":           testFailedOutput,
 
 		"lock is exclusive":                            testLockIsExclusive,
 		"lock kills the command when partitioned":      testLockHolderPartitioned,
@@ -202,6 +204,49 @@ func testTxnLostResponse(t *testing.T, c *nodetest.Cluster) {
 		t.Errorf("response = %s, want it to contain %s", response, want)
 	}
 	startWithInput(t, broken.URL, increment, "kv", "txn", "--timeout", "2s").wantExit(4, "")
+}
+
+// Status 1 tells a script that it can repeat a write, so an applied write must never end with it.
+func testFailedOutput(t *testing.T, c *nodetest.Cluster) {
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer full.Close()
+
+	for _, step := range []struct {
+		args, input string
+		status      int
+	}{
+		{"put full/n 0", "", 0},
+		{"add full/n", "", 4},
+		{"txn", `{"then":[{"add":"full/n","by":10}]}`, 4},
+		{"import", jsonKeys("full/few/", 2), 4},
+		{"delete --prefix full/few/", "", 4},
+		{"import", jsonKeys("full/many/", kv.MaxTxnKeys+1), 4},
+		{"delete --prefix full/many/", "", 4}, // needs several transactions
+
+		{"txn", `{"if":[{"key":"full/n","exists":false}],"then":[{"delete":"full/n"}]}`, 3},
+		{"txn", `{"then":[`, 1},
+		{"get full/n", "", 1},
+		{"list full/", "", 1},
+	} {
+		var stderr strings.Builder
+		cmd := exec.CommandContext(t.Context(), os.Args[0], strings.Fields("kv "+step.args)...)
+		cmd.Env = childEnv(c.URL)
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(step.input), full, &stderr
+		_ = cmd.Run()
+
+		if code := cmd.ProcessState.ExitCode(); code != step.status {
+			t.Errorf("kv %s: exit status = %d, want %d; stderr: %s", step.args, code, step.status, &stderr)
+		}
+		applied := step.status == 4
+		if got := strings.Contains(stderr.String(), "the write was applied"); got != applied {
+			t.Errorf("kv %s: stderr = %q (should say that the write was applied: %t)", step.args, &stderr, applied)
+		}
+	}
+
+	start(t, c.URL, "kv", "list", "full/").wantExit(0, "full/n\t11\n")
 }
 
 func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
