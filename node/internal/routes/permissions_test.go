@@ -112,11 +112,20 @@ func TestRoutePermissionDoesNotDependOnRouter(t *testing.T) {
 				{"/v1/public/100%25/%2e%2e/%2e%2e/admin", guest, 403},
 				{"/v1/public/%2e%2e/admin", owner, 200},
 
+				// These leave it if a rewrite drops the malformed escape, or the path is decoded more often.
+				{"/v1/public/v%25/%252e%252e/admin", guest, 403},
+				{"/v1/public/%252e%252e/admin/%25zz", anonymous, 403},
+				{"/v1/public/%25252e%2525252E/admin", guest, 403},
+				{"/v1/public/.%25%2532%2565/admin", guest, 403},
+				{"/v1/public/a%25252f..", guest, 403},
+				{"/v1/public/v%25/%252e%252e/admin", owner, 200},
+
 				{"/v1/public", anonymous, 200},
 				{"/v1/public/a%2fb", anonymous, 200},
 				{"/v1/public/a%2Fb|c", guest, 200},
 				{"/v1/public/a%252fb", guest, 200},
 				{"/v1/public/100%25", guest, 200},
+				{"/v1/public/100%25/a%252e%252eb/%252", guest, 200},
 				{"/v1/public/caf%C3%A9", guest, 200},
 				{"/v1/public/café", guest, 200},
 				{"/v1/public/a..b/...", guest, 200},
