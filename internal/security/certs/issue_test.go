@@ -1,6 +1,7 @@
 package certs_test
 
 import (
+	"crypto/tls"
 	"os"
 	"path/filepath"
 	"slices"
@@ -62,5 +63,24 @@ func TestRenewalCoversNodeAndBalancerOnSameHost(t *testing.T) {
 	}
 	if diff := cmp.Diff([]certs.Kind{certs.Balancer, certs.Node}, kinds); diff != "" {
 		t.Errorf("kinds of renewed certificates mismatch (-want +got):\n%s", diff)
+	}
+}
+
+// The Python client drops the final dot before it compares a host name with those in a certificate.
+func TestNamesInCertificateHaveNoFinalDot(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	host := certs.Host{Kind: certs.Node, Name: "n1", Addresses: []string{"kv.test.", "both.test", "both.test."}}
+	if _, err := certs.Issue(dir, start, false, host); err != nil {
+		t.Fatal(err)
+	}
+
+	cert, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []string{"both.test", "kv.test", "localhost", "n1.node.dengine"}
+	if diff := cmp.Diff(want, cert.Leaf.DNSNames); diff != "" {
+		t.Errorf("names in the certificate mismatch (-want +got):\n%s", diff)
 	}
 }
