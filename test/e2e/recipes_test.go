@@ -159,3 +159,32 @@ func TestAsyncioExampleSurvivesBinaryValue(t *testing.T) {
 
 	harness.Until(t, "the watch prints the flag", func() bool { return strings.Contains(p.Log(), "flags/binary") })
 }
+
+func TestPythonWorkerContinuesAfterFailingJob(t *testing.T) {
+	t.Parallel()
+	python, err := harness.LookPath("python3")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	_, program, _ := strings.Cut(readRepoFile(t, "docs/guides/recipes.md"), "# worker.py\n")
+	program, _, _ = strings.Cut(program, "```")
+
+	// The first job raises one of Python's errors, and the second one of the client's.
+	notText := "videos/1"
+	tooLongToLock := "videos/2" + strings.Repeat("x", 4088)
+	c := harness.Start(t, harness.Options{})
+	c.Put(notText, "\xff")
+	c.Put(tooLongToLock, "cat.mp4")
+	c.Put("videos/3", "dog.mp4")
+	status := func(key string) int { return c.Do(http.MethodGet, "http://"+c.Frontend+"/kv/"+key, "").Status }
+
+	p := harness.StartProcess(t, filepath.Join(repoRoot, "client/python"), python, []string{"-Bu", "-c", program}, "DENGINE_URL="+c.Frontend)
+	harness.Until(t, "the last job is done", func() bool { return status("videos/3") == http.StatusNotFound })
+
+	for _, key := range []string{notText, tooLongToLock} {
+		harness.Until(t, "the failure is logged", func() bool { return strings.Contains(p.Log(), key+" failed") })
+		if got := status(key); got != http.StatusOK {
+			t.Errorf("GET %.8s after the job failed: status = %d, want 200", key, got)
+		}
+	}
+}
