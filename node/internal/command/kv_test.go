@@ -38,9 +38,15 @@ func childEnv(url string) []string {
 
 func start(t *testing.T, url string, args ...string) *process {
 	t.Helper()
+	return startWithStderr(t, url, t.Output(), args...)
+}
+
+// startWithStderr is like start, but sends the process's stderr to the given writer.
+func startWithStderr(t *testing.T, url string, stderr io.Writer, args ...string) *process {
+	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 	cmd.Env = childEnv(url)
-	cmd.Stderr = t.Output()
+	cmd.Stderr = stderr
 	stdin, _ := cmd.StdinPipe()
 	stdout, _ := cmd.StdoutPipe()
 
@@ -117,6 +123,9 @@ func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 		"lock stops the command on a signal":           testLockSignals,
 		"lock kills the command on a second signal":    testLockSecondSignal,
 		"lock kills a command that calls setpgid":      testLockCommandCallsSetpgid,
+		"lock lets a filter finish":                    testLockLetsFilterFinish,
+		"lock stops waiting on a signal":               testLockSignalEndsWait,
+		"lock stops waiting when the key is taken":     testLockLossEndsWait,
 		"lock is held until the whole group exits":     testLockWaitsForProcessGroup,
 		"lock reports a loss detected on release":      testLockLossDetectedOnRelease,
 		"lock is released if the command cannot start": testLockCommandFailsToStart,

@@ -1,9 +1,11 @@
 package command_test
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -120,15 +122,78 @@ func testLockCommandCallsSetpgid(t *testing.T, c *nodetest.Cluster) {
 	harness.Until(t, "timeout's child to exit", func() bool { return !harness.Alive(child) })
 }
 
-// A child that outlives the command receives SIGTERM, and the lock is held until it exits.
+// waitForCommandExit reads the PID that the holder's command prints, and waits until the holder has
+// reaped that process.
+func waitForCommandExit(t *testing.T, holder *process) {
+	t.Helper()
+	pid, err := strconv.Atoi(holder.line())
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.Until(t, "the command to be reaped", func() bool { return syscall.Kill(pid, 0) != nil })
+}
+
+// A shell exits without waiting for a filter such as >(gzip >file). This one runs until its input
+// is closed.
+func testLockLetsFilterFinish(t *testing.T, c *nodetest.Cluster) {
+	const script = `exec 3<&0; { cat <&3; "$0" kv put --if-locked filtered yes; } & echo $$; exit 5`
+	var stderr harness.Buffer
+	holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "filter", "--", "sh", "-c", script, os.Args[0])
+	waitForCommandExit(t, holder)
+	start(t, c.URL, "lock", "filter", "--", "echo", "overlap").wantExit(75, "")
+
+	_, _ = io.WriteString(holder.stdin, "last line\n") // if the filter is gone, its output is missing below
+	holder.stdin.Close()
+	holder.wantExit(5, "last line\n")
+	start(t, c.URL, "kv", "get", "filtered").wantExit(0, "yes")
+	if got := stderr.String(); got != "" {
+		t.Errorf("stderr = %q, want nothing", got)
+	}
+}
+
+func testLockSignalEndsWait(t *testing.T, c *nodetest.Cluster) {
+	var stderr harness.Buffer
+	holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "interrupted", "--",
+		"sh", "-c", "{ sleep 8; echo survived; } & echo $$; exit 5")
+	waitForCommandExit(t, holder)
+
+	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+	holder.wantExit(5, "")
+	start(t, c.URL, "kv", "get", "locks/interrupted").wantExit(2, "")
+	if got, want := stderr.String(), "warning: stopped processes"; !strings.Contains(got, want) {
+		t.Errorf("stderr = %q, want it to contain %q", got, want)
+	}
+}
+
+func testLockLossEndsWait(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "4s", "taken", "--",
+		"sh", "-c", "{ sleep 8; echo survived; } & echo $$; exit 5")
+	waitForCommandExit(t, holder)
+
+	start(t, c.URL, "kv", "put", "locks/taken", "other").wantExit(0, "")
+	holder.wantExit(76, "")
+}
+
+// A child that is still running 10 s after the command has exited receives SIGTERM, and the lock is
+// held until it exits. The child fills stderr, which nobody reads, so the warning cannot be printed.
 func testLockWaitsForProcessGroup(t *testing.T, c *nodetest.Cluster) {
-	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec sleep 100' & wait`
-	holder := start(t, c.URL, "lock", "--ttl", "1h", "whole", "--",
+	stderr, stderrWriter, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stderr.Close()
+
+	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec yes >&2' & wait`
+	holder := startWithStderr(t, c.URL, stderrWriter, "lock", "--ttl", "1h", "whole", "--",
 		"sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
+	stderrWriter.Close()
 	holder.line()
 	holder.stdin.Close()
+
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
 	holder.wantExit(5, "")
 	start(t, c.URL, "kv", "get", "whole").wantExit(0, "late")
+	start(t, c.URL, "kv", "get", "locks/whole").wantExit(2, "")
 }
 
 // The lock is lost, but the command exits before the next renewal can detect that.

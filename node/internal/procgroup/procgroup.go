@@ -242,10 +242,11 @@ func (g *Group) Done() <-chan struct{} { return g.done }
 func (g *Group) Status() int { return g.status }
 
 // Terminate sends SIGTERM to the group, followed by SIGCONT so that stopped processes can handle
-// it.
-func (g *Group) Terminate() {
-	_ = syscall.Kill(-g.pgid, syscall.SIGTERM)
+// it. It reports whether there was any process to signal.
+func (g *Group) Terminate() bool {
+	err := syscall.Kill(-g.pgid, syscall.SIGTERM)
 	_ = syscall.Kill(-g.pgid, syscall.SIGCONT)
+	return err == nil
 }
 
 // Kill sends SIGKILL to the group.
