@@ -1,12 +1,16 @@
 package e2e
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/powerdisk"
 )
 
 func TestBackupIsRestorableWhereverStderrGoes(t *testing.T) {
@@ -69,6 +73,57 @@ func TestBackupOfDiscoveredNodeIsRestorable(t *testing.T) {
 		t.Fatalf("backup: %v", err)
 	}
 	checkRestorable(t, host.Path("/tmp/file"))
+}
+
+// Some network file systems accept every write and fsync, and only report a failed upload at close.
+func TestErrorAtCloseFailsCommand(t *testing.T) {
+	t.Parallel()
+	powerdisk.SkipWithoutFUSE(t)
+	c := harness.Start(t, harness.Options{Nodes: 1, NoLB: true})
+	c.Put("a", "1")
+
+	wantFailure := func(t *testing.T, disk *powerdisk.Disk, args string) {
+		t.Helper()
+		cmd := exec.CommandContext(t.Context(), "sh", "-c", `cd "$1" && "$0" `+args+` --at "$2"`,
+			filepath.Join(harness.Programs(t), "dengine-node"), disk.Path(), c.Leader().Dir)
+
+		out, err := cmd.CombinedOutput()
+		if status := cmd.ProcessState.ExitCode(); status != 1 {
+			t.Errorf("exit status = %d (%v), want 1", status, err)
+		}
+		if want := `close \S+: input/output error`; !regexp.MustCompile(want).Match(out) {
+			t.Errorf("output = %q, want a match for %q", out, want)
+		}
+	}
+
+	for _, args := range []string{"backup >file", "kv list --json >file"} {
+		t.Run(args, func(t *testing.T) {
+			disk := powerdisk.New(t)
+			disk.FailClose("^file$")
+			wantFailure(t, disk, args)
+		})
+	}
+
+	// These use durable.Write, which must not replace the old file.
+	for _, args := range []string{"backup --out file", "doctor --save file"} {
+		t.Run(args, func(t *testing.T) {
+			disk := powerdisk.New(t)
+			file := filepath.Join(disk.Path(), "file")
+			if err := os.WriteFile(file, []byte("old"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			disk.FailClose("^file")
+			wantFailure(t, disk, args)
+
+			if got := string(disk.Contents(file)); got != "old" {
+				t.Errorf("file contains %.20q, want %q", got, "old")
+			}
+			if disk.Contents(file+durable.PartialSuffix) != nil {
+				t.Error("the partial file was left behind")
+			}
+		})
+	}
 }
 
 func checkRestorable(t *testing.T, backup string) {

@@ -38,9 +38,10 @@ type Disk struct {
 
 	mu            sync.Mutex // guards the fields below and every file
 	tree          tree
-	thawed        chan struct{} // non-nil while frozen; closed by Thaw
-	freezeTrigger *trigger      // set by FreezeAt
-	failTrigger   *trigger      // set by FailSync
+	thawed        chan struct{}  // non-nil while frozen; closed by Thaw
+	freezeTrigger *trigger       // set by FreezeAt
+	failTrigger   *trigger       // set by FailSync
+	closePattern  *regexp.Regexp // set by FailClose
 }
 
 // A trigger selects a future disk operation.
@@ -198,6 +199,17 @@ func (d *Disk) FailSync(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.failTrigger = &trigger{pattern: regexp.MustCompile(pattern), skip: skip}
+}
+
+// FailClose makes close fail with EIO for every non-empty file whose path matches the regular
+// expression pattern, like a network file system that cannot upload the file. Writes and fsyncs
+// still succeed, and files that are already open are not affected.
+//
+// Only other processes may open a matching file, or this one can deadlock; see serve.
+func (d *Disk) FailClose(pattern string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.closePattern = regexp.MustCompile(pattern)
 }
 
 // Sync makes all changes durable, simulating the kernel's background writeback.

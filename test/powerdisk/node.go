@@ -39,6 +39,7 @@ var _ interface {
 	fs.NodeReader
 	fs.NodeWriter
 	fs.NodeAllocater
+	fs.NodeFlusher
 	fs.NodeFsyncer
 	fs.NodeStatfser
 } = (*node)(nil)
@@ -122,7 +123,7 @@ func (n *node) Create(
 	ctx context.Context, name string, _, mode uint32, out *fuse.EntryOut,
 ) (*fs.Inode, fs.FileHandle, uint32, syscall.Errno) {
 	child, errno := n.Mknod(ctx, name, mode|syscall.S_IFREG, 0, out)
-	return child, nil, openFlags, errno
+	return child, nil, n.openFlags(name), errno
 }
 
 // isNonEmptyDir reports whether the named child of f is a non-empty directory.
@@ -157,13 +158,41 @@ func (n *node) Rename(ctx context.Context, name string, to fs.InodeEmbedder, new
 	})
 }
 
-// openFlags keeps the page cache across opens, as on a real disk, and skips the flush request on
-// close.
-const openFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
+// openFlags returns the flags for opening n or, if name is not empty, that entry in n. They keep the
+// page cache across opens, as on a real disk, and skip the flush request on close unless it is
+// meant to fail.
+func (n *node) openFlags(name string) uint32 {
+	if n.failsClose(name) {
+		return fuse.FOPEN_KEEP_CACHE
+	}
+	return fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
+}
+
+// failsClose reports whether FailClose applies to n or, if name is not empty, to that entry in n.
+func (n *node) failsClose(name string) bool {
+	n.disk.mu.Lock()
+	defer n.disk.mu.Unlock()
+	pattern := n.disk.closePattern
+	return pattern != nil && pattern.MatchString(path.Join(n.Path(n.Root()), name))
+}
 
 // Open opens a file.
 func (n *node) Open(context.Context, uint32) (fs.FileHandle, uint32, syscall.Errno) {
-	return nil, openFlags, 0
+	return nil, n.openFlags(""), 0
+}
+
+// Flush is called when a descriptor is closed, and its result is returned by close.
+func (n *node) Flush(context.Context, fs.FileHandle) syscall.Errno {
+	if !n.failsClose("") {
+		return 0
+	}
+
+	n.disk.mu.Lock()
+	defer n.disk.mu.Unlock()
+	if len(n.file.data) == 0 {
+		return 0
+	}
+	return syscall.EIO
 }
 
 // Read serves reads that miss the kernel's page cache.
