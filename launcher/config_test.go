@@ -145,16 +145,18 @@ func TestQuoteShell(t *testing.T) {
 
 func TestErrorSaysHowToAddMissingLoopbackAlias(t *testing.T) {
 	t.Parallel()
+	// With ip_nonlocal_bind, Linux binds to any ordinary address, but never to a link-local one
+	// without an interface.
 	p := plan.Plan{
 		Options: plan.Options{Faults: true},
-		Nodes:   []plan.Node{{Listen: plan.Addrs{HTTP: "192.0.2.1:8081"}}},
+		Nodes:   []plan.Node{{Listen: plan.Addrs{HTTP: "[fe80::dead]:8081"}}},
 	}
 
 	err := DefaultConfig().checkPorts(p, nil)
 	if err == nil {
 		t.Fatal("checkPorts succeeded for an address that this host does not have, want an error")
 	}
-	if want := "ifconfig lo0 alias 192.0.2.1"; !strings.Contains(err.Error(), want) {
+	if want := "ifconfig lo0 alias fe80::dead"; !strings.Contains(err.Error(), want) {
 		t.Errorf("error for a missing loopback alias = %q, want it to contain %q", err, want)
 	}
 }
