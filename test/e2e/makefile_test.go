@@ -79,3 +79,37 @@ func TestMakeWorksIfGitCannotReadCheckout(t *testing.T) {
 		t.Errorf("make test-all would run:\n%s\nwant the same as in a readable checkout:\n%s", got, wantTests)
 	}
 }
+
+// Go uses a C compiler whenever it finds one, even if the C library's headers are not installed.
+func TestMakeWorksIfCompilerHasNoHeaders(t *testing.T) {
+	t.Parallel()
+	for _, program := range []string{"make", "cc"} {
+		if _, err := harness.LookPath(program); err != nil {
+			harness.Skip(t, err)
+		}
+	}
+
+	makefile, err := os.ReadFile("../../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	err = os.CopyFS(dir, fstest.MapFS{
+		"Makefile":            {Data: makefile},
+		"go.mod":              {Data: []byte("module example.org/m\n")},
+		"cmd/program/main.go": {Data: []byte("package main\n\nimport _ \"os/user\"\n\nfunc main() {}\n")},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	cmd := exec.CommandContext(t.Context(), "make", "build")
+	cmd.Dir = dir
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
+		return strings.HasPrefix(variable, "CGO_") || strings.HasPrefix(variable, "MAKE")
+	})
+	cmd.Env = append(cmd.Env, "CC=cc -nostdinc", "GOWORK=off")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("make build: %v\n%s", err, out)
+	}
+}
