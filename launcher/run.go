@@ -101,7 +101,14 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	server = control.Serve(socket, c, log)
 
 	err = runUntilShutdown(ctx, cfg, c, added, printer, p.LogDir())
+	stopWatching := watchShutdown(context.WithoutCancel(ctx),
+		func(context.Context) (report.Status, error) { return c.Status(), nil },
+		func(message string) {
+			printer.Print(report.Event{Time: time.Now(), Kind: report.EventWaiting, Message: message})
+		})
 	c.Stop()
+	stopWatching()
+
 	// ErrClosed only means that shutdown was requested during startup.
 	if err != nil && !errors.Is(err, process.ErrClosed) {
 		return err

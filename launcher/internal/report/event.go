@@ -26,6 +26,7 @@ const (
 	EventMajorityRestored EventKind = "majority_back"
 	EventMembers          EventKind = "members" // progress of an add, remove or replace command
 	EventStopping         EventKind = "stopping"
+	EventWaiting          EventKind = "waiting" // some processes are slow to exit
 	EventStopped          EventKind = "stopped" // every process has exited
 )
 
