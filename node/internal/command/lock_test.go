@@ -110,8 +110,7 @@ func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "get", "locks/twice").wantExit(2, "")
 }
 
-// timeout(1) makes itself a process group leader, so it would escape our signals if it were not the
-// leader already.
+// timeout(1) makes itself a process group leader, so it would leave any other group that we put it in.
 func testLockCommandCallsSetpgid(t *testing.T, c *nodetest.Cluster) {
 	if _, err := harness.LookPath("timeout"); err != nil {
 		harness.Skip(t, err)
@@ -146,22 +145,25 @@ func testLockLetsFilterFinish(t *testing.T, c *nodetest.Cluster) {
 	holder.stdin.Close()
 	holder.wantExit(5, "last line\n")
 	start(t, c.URL, "kv", "get", "filtered").wantExit(0, "yes")
-	if got := stderr.String(); got != "" {
-		t.Errorf("stderr = %q, want nothing", got)
+	if got := stderr.String(); strings.Contains(got, "stopped") {
+		t.Errorf("stderr = %q, want no report of stopped processes", got)
 	}
 }
 
+// Lock must not report success for work that it stopped.
 func testLockSignalEndsWait(t *testing.T, c *nodetest.Cluster) {
-	var stderr harness.Buffer
-	holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "interrupted", "--",
-		"sh", "-c", "{ sleep 8; echo survived; } & echo $$; exit 5")
-	waitForCommandExit(t, holder)
+	for commandStatus, want := range map[string]int{"5": 5, "0": 143} {
+		var stderr harness.Buffer
+		holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "interrupted", "--",
+			"sh", "-c", "{ sleep 100; echo survived; } & echo $$; exit "+commandStatus)
+		waitForCommandExit(t, holder)
 
-	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
-	holder.wantExit(5, "")
-	start(t, c.URL, "kv", "get", "locks/interrupted").wantExit(2, "")
-	if got, want := stderr.String(), "warning: stopped processes"; !strings.Contains(got, want) {
-		t.Errorf("stderr = %q, want it to contain %q", got, want)
+		_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+		holder.wantExit(want, "")
+		start(t, c.URL, "kv", "get", "locks/interrupted").wantExit(2, "")
+		if got, want := stderr.String(), "stopped the command's background processes"; !strings.Contains(got, want) {
+			t.Errorf("stderr = %q, want it to contain %q", got, want)
+		}
 	}
 }
 
@@ -174,8 +176,8 @@ func testLockLossEndsWait(t *testing.T, c *nodetest.Cluster) {
 	holder.wantExit(76, "")
 }
 
-// A child that is still running 10 s after the command has exited receives SIGTERM, and the lock is
-// held until it exits. The child fills stderr, which nobody reads, so the warning cannot be printed.
+// After SIGTERM, the lock is held until a background process has cleaned up. That process fills stderr,
+// which nobody reads, so lock cannot print its messages.
 func testLockWaitsForProcessGroup(t *testing.T, c *nodetest.Cluster) {
 	stderr, stderrWriter, err := os.Pipe()
 	if err != nil {
@@ -185,10 +187,12 @@ func testLockWaitsForProcessGroup(t *testing.T, c *nodetest.Cluster) {
 
 	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec yes >&2' & wait`
 	holder := startWithStderr(t, c.URL, stderrWriter, "lock", "--ttl", "1h", "whole", "--",
-		"sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
+		"sh", "-c", `sh -c "$1" "$0" & read line; echo $$; exit 5`, os.Args[0], child)
 	stderrWriter.Close()
 	holder.line()
 	holder.stdin.Close()
+	waitForCommandExit(t, holder)
+	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
 
 	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
 	holder.wantExit(5, "")

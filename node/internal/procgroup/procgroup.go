@@ -1,136 +1,109 @@
-// Package procgroup runs a command in a new process group that cannot outlive the current process.
-// It is used by "dengine-node lock", which needs to know when the command and all of its
-// descendants have exited.
+// Package procgroup runs a job that cannot outlive the current process. It is used by "dengine-node
+// lock", which needs to know when a command and its background work have ended.
 //
-// A Group reaps every child process, so a program that calls Start must not wait for any other
-// children.
+// A job consists of a command and all of its descendants, except those that start their own session.
+// On systems other than Linux, it only includes the command's process group.
 package procgroup
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
-	"os/signal"
-	"runtime"
 	"slices"
 	"strconv"
-	"sync/atomic"
 	"syscall"
-	"time"
 )
 
-const (
-	// pollInterval is how often to check for remaining processes after the group leader exits. We
-	// have to poll because they may not be our children, in which case there is no SIGCHLD.
-	pollInterval = 10 * time.Millisecond
-	// zombieTimeout is how long to wait for the group to disappear after SIGKILL. Anything left by
-	// then is a zombie, which cannot run but stays in the group until its parent reaps it.
-	zombieTimeout = time.Second
-)
-
-// A Group is a running command and any descendants that remain in its process group. A single
-// goroutine manages the guard process and reaps children, and closes done when it has finished.
-type Group struct {
-	pgid       int
-	status     int
-	killedAt   atomic.Pointer[time.Time] // when SIGKILL was first sent
-	leaderDone chan struct{}
-	done       chan struct{}
+// A report is the state of a job. The guard sends one whenever that state changes.
+type report struct {
+	StartError string
+	PID        int  // the command's, and therefore the ID of its process group
+	Exited     bool // the command itself has exited
+	Result     Result
+	Done       bool // no process is left
 }
 
-// Start starts cmd, whose standard streams must be files or nil. It also re-executes the current
-// binary with guardArg as the first argument. That process must pass its remaining arguments to
-// Guard.
-func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
-	g := &Group{leaderDone: make(chan struct{}), done: make(chan struct{})}
-	started := make(chan error)
-	go func() {
-		defer close(g.done)
-		// Pin the thread, because Linux delivers Pdeathsig when the thread that started the child
-		// exits.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
+// A Result describes how a job ended.
+type Result struct {
+	// Status is the command's exit status. If it was killed by a signal, the status is 128 plus the
+	// signal number, as in a shell.
+	Status int
+	// CutShort reports whether the command left processes behind that were then stopped.
+	CutShort bool
+}
 
-		guard, guardPipe, err := startGuard(guardArg)
-		if err != nil {
-			started <- fmt.Errorf("start the guard: %w", err)
-			return
-		}
-		defer func() {
-			_ = guard.Process.Kill() // kill the guard first, so that it never sees EOF
-			_ = guard.Wait()
-			guardPipe.Close()
-		}()
+// A Job is a running command and its descendants. They are started, signalled and reaped by a guard
+// process; see Guard.
+type Job struct {
+	guard       *exec.Cmd
+	requests    *os.File // a byte asks the guard to terminate the job, and EOF to kill it
+	last        report
+	err         error
+	pgid        int
+	commandDone chan struct{}
+	done        chan struct{}
+}
 
-		sigchld := make(chan os.Signal, 1)
-		signal.Notify(sigchld, syscall.SIGCHLD)
-		defer signal.Stop(sigchld)
-		g.pgid, err = startLeader(cmd, guard.Args, guardPipe)
-		if err != nil {
-			started <- err
-			return
-		}
-
-		started <- nil
-		g.wait(sigchld)
-	}()
-
-	if err := <-started; err != nil {
-		<-g.done
-		return nil, err
+// Start starts cmd, whose standard streams must be files or nil. It does so by re-executing the current
+// binary with guardArg as the first argument. That process must pass its remaining arguments to Guard.
+func Start(cmd *exec.Cmd, guardArg string) (*Job, error) {
+	adoptOrphans() // in case the guard is killed
+	requests, reports, err := startGuard(cmd, guardArg)
+	if err != nil {
+		return nil, fmt.Errorf("start the guard: %w", err)
 	}
-	return g, nil
+
+	j := &Job{guard: cmd, requests: requests, commandDone: make(chan struct{}), done: make(chan struct{})}
+	decoder := json.NewDecoder(reports)
+	if err := decoder.Decode(&j.last); err != nil || j.last.StartError != "" {
+		requests.Close()
+		reports.Close()
+		_ = cmd.Wait()
+		if j.last.StartError != "" {
+			return nil, errors.New(j.last.StartError)
+		}
+		j.killOrphans()
+		return nil, fmt.Errorf("the guard process exited: %v", cmd.ProcessState)
+	}
+
+	j.pgid = j.last.PID
+	go func() {
+		defer close(j.done)
+		defer requests.Close()
+		defer reports.Close()
+		j.follow(decoder)
+	}()
+	return j, nil
 }
 
-// startGuard starts the guard in its own process group, where it is safe from signals sent to other
-// groups.
-func startGuard(arg string) (guard *exec.Cmd, guardPipe *os.File, err error) {
+// startGuard starts the guard in place of cmd, and returns our ends of its two pipes. The guard has its
+// own process group, where it is safe from signals sent to ours or to the command's.
+func startGuard(cmd *exec.Cmd, guardArg string) (requests, reports *os.File, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
 	}
-	guard = exec.Command(self, arg)
-	guard.Stderr = os.Stderr
-	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 
-	input, guardPipe, err := os.Pipe()
+	guardRequests, requests, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
-	defer input.Close()
-	guard.Stdin = input
-	if err := guard.Start(); err != nil {
-		return nil, nil, errors.Join(err, guardPipe.Close())
-	}
-	return guard, guardPipe, nil
-}
-
-// startLeader starts the command and returns its PID once it is running. The child first runs our
-// own binary, which reports the group ID to the guard; see execCommand. If the parent reported it
-// instead, it could be killed before doing so and leave the command's children running.
-func startLeader(cmd *exec.Cmd, guardArgs []string, guardPipe *os.File) (pid int, err error) {
-	result, resultWriter, err := os.Pipe()
+	defer guardRequests.Close()
+	reports, guardReports, err := os.Pipe()
 	if err != nil {
-		return 0, err
+		return nil, nil, errors.Join(err, requests.Close())
 	}
-	defer result.Close()
+	defer guardReports.Close()
 
 	cmd.Args = slices.Insert(cmd.Args, 0, cmd.Path)
-	cmd.Path = guardArgs[0]
-	cmd.SysProcAttr = prepareLeader()
-	err = startWithPipes(cmd, guardArgs, guardPipe, resultWriter)
-	resultWriter.Close()
-	if err != nil {
-		return 0, err
+	cmd.Path = self
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := startWithPipes(cmd, []string{self, guardArg}, guardRequests, guardReports); err != nil {
+		return nil, nil, errors.Join(err, requests.Close(), reports.Close())
 	}
-
-	if failure, _ := io.ReadAll(result); len(failure) > 0 {
-		_ = cmd.Wait()
-		return 0, errors.New(string(failure))
-	}
-	return cmd.Process.Pid, nil
+	return requests, reports, nil
 }
 
 // startWithPipes starts cmd, prepending guardArgs and the pipes' file descriptor numbers to its
@@ -151,106 +124,49 @@ func startWithPipes(cmd *exec.Cmd, guardArgs []string, pipes ...*os.File) error 
 	return cmd.Start()
 }
 
-// execCommand sends our process group ID to the guard on guardFD and then execs the program at
-// path. It only returns if the exec fails, in which case it writes the error to resultFD.
-func execCommand(guardFD, resultFD int, path string, args []string) {
-	runtime.LockOSThread()
-	keepParentDeathSignal()
-	syscall.CloseOnExec(guardFD)
-	syscall.CloseOnExec(resultFD)
-
-	// Ignore errors. If the guard is dead, the parent will still kill the group.
-	_, _ = syscall.Write(guardFD, fmt.Append(nil, os.Getpid()))
-	err := syscall.Exec(path, args, os.Environ())
-	_, _ = syscall.Write(resultFD, fmt.Appendf(nil, "%s: %v", path, err))
-}
-
-// Guard reads a process group ID from stdin and kills that group on EOF, which means that the
-// process that called Start has died. If args describes a command, Guard execs it instead.
-func Guard(stdin io.Reader, args []string) error {
-	if len(args) > 3 {
-		guardFD, guardErr := strconv.Atoi(args[0])
-		resultFD, resultErr := strconv.Atoi(args[1])
-		if err := errors.Join(guardErr, resultErr); err != nil {
-			return err
-		}
-		execCommand(guardFD, resultFD, args[2], args[3:])
-		return nil
+// follow reads the guard's reports until it exits, and returns once the job has ended.
+func (j *Job) follow(reports *json.Decoder) {
+	for !j.last.Exited && reports.Decode(&j.last) == nil {
+	}
+	close(j.commandDone)
+	for reports.Decode(&j.last) == nil {
 	}
 
-	signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
-	text, err := io.ReadAll(stdin)
-	if err != nil || len(text) == 0 {
-		return err
-	}
-
-	pgid, err := strconv.Atoi(string(text))
-	if err != nil || pgid <= 1 { // kill(-1) would signal every process
-		return fmt.Errorf("%.20q is not a process group; only the lock command should start the guard", text)
-	}
-	_ = syscall.Kill(-pgid, syscall.SIGKILL) // the group may already be gone
-	return nil
-}
-
-// wait blocks until every process in the group has exited.
-func (g *Group) wait(sigchld <-chan os.Signal) {
-	for !g.reap() {
-		<-sigchld
-	}
-	close(g.leaderDone)
-
-	for {
-		g.reap()
-		err := syscall.Kill(-g.pgid, 0)
-		killedAt := g.killedAt.Load()
-		onlyZombiesLeft := err == nil && killedAt != nil && time.Since(*killedAt) > zombieTimeout
-		if errors.Is(err, syscall.ESRCH) || onlyZombiesLeft {
-			return
-		}
-		time.Sleep(pollInterval)
+	_ = j.guard.Wait()
+	if !j.last.Done {
+		j.err = fmt.Errorf("killed the command because its guard process exited: %v", j.guard.ProcessState)
+		j.killOrphans()
 	}
 }
 
-// reap reaps all exited children and reports whether the group leader was one of them.
-func (g *Group) reap() (leaderExited bool) {
-	for {
-		var status syscall.WaitStatus
-		pid, _ := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
-		if pid <= 0 {
-			return leaderExited
-		}
-		if pid != g.pgid {
-			continue
-		}
-
-		leaderExited = true
-		g.status = status.ExitStatus()
-		if status.Signaled() {
-			g.status = 128 + int(status.Signal())
-		}
-	}
+// killOrphans kills whatever a dead guard has left behind, and waits for it to exit.
+func (j *Job) killOrphans() {
+	orphans := tree{pgid: j.last.PID, spared: syscall.Getpgrp()}
+	orphans.supervise(nil, func(report) {})
 }
 
-// LeaderDone returns a channel that is closed when the command itself has exited.
-func (g *Group) LeaderDone() <-chan struct{} { return g.leaderDone }
+// CommandDone returns a channel that is closed when the command itself has exited.
+func (j *Job) CommandDone() <-chan struct{} { return j.commandDone }
 
-// Done returns a channel that is closed when every process in the group has exited.
-func (g *Group) Done() <-chan struct{} { return g.done }
+// Done returns a channel that is closed when every process in the job has exited.
+func (j *Job) Done() <-chan struct{} { return j.done }
 
-// Status returns the command's exit status once it has exited. If it was killed by a signal, the
-// status is 128 plus the signal number, as in a shell.
-func (g *Group) Status() int { return g.status }
-
-// Terminate sends SIGTERM to the group, followed by SIGCONT so that stopped processes can handle
-// it. It reports whether there was any process to signal.
-func (g *Group) Terminate() bool {
-	err := syscall.Kill(-g.pgid, syscall.SIGTERM)
-	_ = syscall.Kill(-g.pgid, syscall.SIGCONT)
-	return err == nil
+// Wait blocks until every process in the job has exited. It only fails if the guard was killed.
+func (j *Job) Wait() (Result, error) {
+	<-j.done
+	return j.last.Result, j.err
 }
 
-// Kill sends SIGKILL to the group.
-func (g *Group) Kill() {
-	_ = syscall.Kill(-g.pgid, syscall.SIGKILL)
-	g.killedAt.CompareAndSwap(nil, new(time.Now()))
+// Processes returns the job's running processes, as far as the system lists them.
+func (j *Job) Processes() []Process {
+	all, _ := listProcesses()
+	return members(all, j.guard.Process.Pid, j.pgid)
 }
+
+// Terminate sends SIGTERM to the job, followed by SIGCONT so that stopped processes can handle it.
+func (j *Job) Terminate() {
+	_, _ = j.requests.Write([]byte{0}) // fails if the job has ended or is being killed
+}
+
+// Kill sends SIGKILL to the job.
+func (j *Job) Kill() { j.requests.Close() }

@@ -1,0 +1,136 @@
+package command_test
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestLockFollowsWholeJob(t *testing.T) {
+	for _, program := range []string{"timeout", "setsid", "bash"} {
+		if _, err := harness.LookPath(program); err != nil {
+			harness.Skip(t, err)
+		}
+	}
+
+	cluster := nodetest.Start(t, nil)
+	for name, test := range map[string]func(*testing.T, *nodetest.Cluster){
+		"it names and waits for another process group": testLockWaitsForOtherGroup,
+		"signals reach another process group":          testLockSignalsOtherGroup,
+		"the job dies with the guard":                  testLockGuardKilled,
+		"a signal to the parent stops the job":         testLockSignalFromCommand,
+		"a daemon is left alone":                       testLockLeavesDaemon,
+		"it does not wait for its own filter":          testLockIgnoresInheritedChild,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, cluster)
+		})
+	}
+}
+
+// pid reads a process ID from p's output. That process is killed at the end of the test.
+func (p *process) pid() int {
+	p.t.Helper()
+	pid, err := strconv.Atoi(p.line())
+	if err != nil {
+		p.t.Fatal(err)
+	}
+
+	found, _ := os.FindProcess(pid) // never fails on Unix
+	p.t.Cleanup(func() { _ = found.Kill() })
+	return pid
+}
+
+func testLockWaitsForOtherGroup(t *testing.T, c *nodetest.Cluster) {
+	var stderr harness.Buffer
+	holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "named", "--",
+		"sh", "-c", `exec 3<&0; timeout 100 sh -c 'echo $$; exec cat <&3' &`)
+	notice := fmt.Sprintf("cat (pid %d)", holder.pid())
+	harness.Until(t, "lock to name "+notice, func() bool { return strings.Contains(stderr.String(), notice) })
+	start(t, c.URL, "lock", "named", "--", "echo", "overlap").wantExit(75, "")
+
+	_, _ = io.WriteString(holder.stdin, "last line\n")
+	holder.stdin.Close()
+	holder.wantExit(0, "last line\n")
+	start(t, c.URL, "kv", "get", "locks/named").wantExit(2, "")
+}
+
+// The worker is an orphan, and has neither the command's process group nor its environment.
+func testLockSignalsOtherGroup(t *testing.T, c *nodetest.Cluster) {
+	const script = `(env -i PATH="$PATH" timeout 100 sh -c 'echo $$; exec sleep 100 >&- 2>&-' &); read line`
+	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		holder := start(t, c.URL, "lock", "--ttl", "1h", signal.String(), "--", "sh", "-c", script)
+		worker := holder.pid()
+
+		_ = holder.cmd.Process.Signal(signal)
+		if signal == syscall.SIGKILL {
+			harness.Until(t, "the worker to exit", func() bool { return !harness.Alive(worker) })
+			continue
+		}
+
+		harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
+		if harness.Alive(worker) {
+			t.Error("the worker is still running after the lock was released")
+		}
+	}
+}
+
+func testLockGuardKilled(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "unguarded", "--",
+		"sh", "-c", `echo $PPID; timeout 100 sh -c 'echo $$; exec sleep 100'; true`)
+	guard, worker := holder.pid(), holder.pid()
+
+	_ = syscall.Kill(guard, syscall.SIGKILL)
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
+	if harness.Alive(worker) {
+		t.Fatal("the worker is still running after the lock was released")
+	}
+	holder.wantExit(1, "")
+	start(t, c.URL, "kv", "get", "locks/unguarded").wantExit(2, "")
+}
+
+func testLockSignalFromCommand(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "lock", "--ttl", "1h", "parent", "--", "sh", "-c", "kill $PPID; read line").wantExit(143, "")
+}
+
+func testLockLeavesDaemon(t *testing.T, c *nodetest.Cluster) {
+	const script = `setsid sh -c 'echo $$; exec sleep 100 >&- 2>&-' & read line; exit 0`
+	for _, interrupted := range []bool{false, true} {
+		holder := start(t, c.URL, "lock", "--ttl", "1h", "daemon", "--", "sh", "-c", script)
+		daemon := holder.pid()
+
+		if interrupted {
+			_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+			holder.wantExit(143, "")
+		} else {
+			holder.stdin.Close()
+			holder.wantExit(0, "")
+		}
+		if !harness.Alive(daemon) {
+			t.Errorf("the daemon did not outlive lock (interrupted: %t)", interrupted)
+		}
+	}
+}
+
+// The filter is a child of the lock process, and only exits after it.
+func testLockIgnoresInheritedChild(t *testing.T, c *nodetest.Cluster) {
+	cmd := exec.CommandContext(t.Context(), "timeout", "60", "bash", "-c", `exec "$0" lock inherited -- echo ran > >(cat)`, os.Args[0])
+	cmd.Env = childEnv(c.URL)
+
+	out, err := cmd.Output()
+	if err != nil {
+		t.Errorf("lock: %v", err)
+	}
+	if want := "ran\n"; string(out) != want {
+		t.Errorf("output = %q, want %q", out, want)
+	}
+}
