@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/dengine/dengine/test/powerdisk"
 )
@@ -113,14 +112,14 @@ func TestErrorAtCloseFailsCommand(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			disk.FailClose("^file")
+			disk.FailClose("file$")
 			wantFailure(t, disk, args)
 
 			if got := string(disk.Contents(file)); got != "old" {
 				t.Errorf("file contains %.20q, want %q", got, "old")
 			}
-			if disk.Contents(file+durable.PartialSuffix) != nil {
-				t.Error("the partial file was left behind")
+			if entries, _ := os.ReadDir(disk.Path()); len(entries) != 1 {
+				t.Errorf("the directory contains %v, want no partial file", entries)
 			}
 		})
 	}

@@ -12,25 +12,24 @@ import (
 
 // On an rclone mount, opening a file for writing during its upload replaces it with an empty one,
 // which the first writer would then rename over the old file.
-func TestRejectedWriteDoesNotOpenPartialFileForWriting(t *testing.T) {
+func TestOverlappingWriteDoesNotOpenPartialFileForWriting(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
 	events, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
 	must(t, err)
 	defer unix.Close(events)
 
-	must(t, durable.Write(path, 0o600, func(f *os.File) error {
+	_ = durable.Write(path, 0o600, func(f *os.File) error {
 		_, err := unix.InotifyAddWatch(events, f.Name(), unix.IN_CLOSE_WRITE)
 		must(t, err)
 
-		if durable.WriteFile(path, []byte("second"), 0o600) == nil {
-			t.Fatal("concurrent WriteFile succeeded, want an error")
-		}
+		must(t, durable.WriteFile(path, []byte("second"), 0o600))
 
 		_, err = unix.Read(events, make([]byte, unix.SizeofInotifyEvent))
 		if !errors.Is(err, unix.EAGAIN) {
 			t.Errorf("reading an IN_CLOSE_WRITE event for the partial file returned %v, want EAGAIN (no event)", err)
 		}
 		return nil
-	}))
+	})
+	wantContents(t, path, "second")
 }

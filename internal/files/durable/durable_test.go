@@ -4,10 +4,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/internal/files/durable"
+	"github.com/google/go-cmp/cmp"
 )
 
 func must(t *testing.T, err error) {
@@ -47,42 +51,102 @@ func TestFailedWriteKeepsTheOldFile(t *testing.T) {
 	}
 }
 
-// A leftover partial file must not affect the new file's mode or redirect the write elsewhere.
-func TestWriteIgnoresLeftoverTemporaryFile(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	path := filepath.Join(dir, "key")
-	other := filepath.Join(dir, "other")
-	must(t, os.WriteFile(other, []byte("other"), 0o644))
-	must(t, os.Symlink(other, path+".part"))
-
-	must(t, durable.WriteFile(path, []byte("secret"), 0o600))
-
-	wantContents(t, path, "secret")
-	wantContents(t, other, "other")
-	info, err := os.Lstat(path)
+// names returns the names of the entries in dir.
+func names(t *testing.T, dir string) (all []string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
 	must(t, err)
-	if info.Mode() != 0o600 {
-		t.Errorf("mode of the new file = %v, want a regular file with mode 0600", info.Mode())
+	for _, e := range entries {
+		all = append(all, e.Name())
+	}
+	return all
+}
+
+// crashWhileWriting starts writing path and never finishes.
+func crashWhileWriting(path string) {
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		_ = durable.Write(path, 0o600, func(*os.File) error {
+			runtime.Goexit()
+			return nil
+		})
+	})
+	wg.Wait()
+}
+
+func TestLeftoversDoNotPileUp(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"file", "file[1]*", strings.Repeat("é", 127)} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, name)
+
+		for range 3 {
+			crashWhileWriting(path)
+		}
+		if got := names(t, dir); len(got) != 1 {
+			t.Errorf("after three crashes, the directory contains %q, want one leftover", got)
+		}
+
+		must(t, durable.WriteFile(path, []byte("new"), 0o600))
+		if diff := cmp.Diff([]string{name}, names(t, dir)); diff != "" {
+			t.Errorf("files after a successful write (-want +got):\n%s", diff)
+		}
 	}
 }
 
-// A backup can start while the previous one is still running. Their contents must not get mixed up.
-func TestConcurrentWriteToSameFileIsRejected(t *testing.T) {
+// The certs command relies on this to keep a partly written key out of git.
+func TestLeftoverMatchesIgnoreRuleOfItsTarget(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+
+	crashWhileWriting(filepath.Join(dir, "ca.key"))
+
+	if got := names(t, dir)[0]; filepath.Ext(got) != ".key" {
+		t.Errorf("the leftover is named %s, want a match for *.key", got)
+	}
+}
+
+func TestWriteLeavesOtherFilesAlone(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "file")
+	must(t, os.WriteFile(path+".part", []byte("a download"), 0o600))
+
+	must(t, durable.Write(filepath.Join(dir, "other.file"), 0o600, func(*os.File) error {
+		return durable.WriteFile(path, nil, 0o600)
+	}))
+
+	wantContents(t, path+".part", "a download")
+}
+
+// A backup can start while the previous one is still running, on a share whose locks don't work.
+func TestOverlappingWriterNeverPublishesAnothersFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "file")
+	must(t, durable.WriteFile(path, []byte("old"), 0o600))
+	secondStarted, firstDone, secondErr := make(chan struct{}), make(chan struct{}), make(chan error)
 
-	must(t, durable.Write(path, 0o600, func(f *os.File) error {
-		err := durable.WriteFile(path, []byte("second"), 0o600)
-		if err == nil || !strings.Contains(err.Error(), "another process") {
-			t.Errorf("concurrent WriteFile = %v, want an error about another process", err)
-		}
-		_, err = f.WriteString("first")
+	firstErr := durable.Write(path, 0o600, func(f *os.File) error {
+		must(t, syscall.Flock(int(f.Fd()), syscall.LOCK_UN)) // other hosts would not see a lock
+		go func() {
+			secondErr <- durable.Write(path, 0o600, func(f *os.File) error {
+				close(secondStarted)
+				<-firstDone
+				_, err := f.WriteString("second")
+				return err
+			})
+		}()
+		<-secondStarted
+		_, err := f.WriteString("first")
 		return err
-	}))
-	wantContents(t, path, "first")
+	})
 
-	must(t, os.WriteFile(path+".part", []byte("left by a crash"), 0o600))
-	must(t, durable.WriteFile(path, []byte("third"), 0o600))
-	wantContents(t, path, "third")
+	if firstErr == nil || !strings.Contains(firstErr.Error(), "another process") {
+		t.Errorf("first Write = %v, want an error about another process", firstErr)
+	}
+	wantContents(t, path, "old")
+
+	close(firstDone)
+	must(t, <-secondErr)
+	wantContents(t, path, "second")
 }
