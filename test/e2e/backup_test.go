@@ -26,8 +26,13 @@ func TestBackupIsRestorableWhereverStderrGoes(t *testing.T) {
 		{"2>&1 | cat >file", ""},
 		{"--out /dev/stdout 2>&1 | cat >file", ""},
 
-		{">file", summary},
-		{"| cat >file", summary},
+		// These streams could be merged later, as by ssh.
+		{">file", ""},
+		{">file --stale", ""},
+		{"--out - | cat >file", ""},
+		{"--out /dev/stdout >file", ""},
+		{"--out /dev/stderr 2>file", ""},
+
 		{"--out file 2>&1", summary},
 		{"--out file --stale 2>&1", warning},
 
@@ -43,6 +48,9 @@ func TestBackupIsRestorableWhereverStderrGoes(t *testing.T) {
 			out, err := cmd.CombinedOutput()
 			if err != nil {
 				t.Errorf("backup: %v\n%s", err, out)
+			}
+			if tt.wantOutput == "" && len(out) > 0 {
+				t.Errorf("backup printed %q, want nothing", out)
 			}
 			if !strings.Contains(string(out), tt.wantOutput) {
 				t.Errorf("backup printed %q, want it to contain %q", out, tt.wantOutput)
@@ -64,14 +72,57 @@ func TestBackupOfDiscoveredNodeIsRestorable(t *testing.T) {
 
 	host.Run(t, "root", []string{"dengine-node", "--cluster", "localhost", "--data-dir", "/tmp/n1"})
 	harness.Until(t, "backup finds the node and says so", func() bool {
-		out, err := host.Command("dengine-node backup >/dev/null").CombinedOutput()
+		out, err := host.Command("dengine-node backup --out /tmp/first").CombinedOutput()
 		return err == nil && strings.Contains(string(out), "using --at /tmp/n1")
 	})
 
-	if err := host.Command("dengine-node backup >/tmp/file 2>&1").Run(); err != nil {
-		t.Fatalf("backup: %v", err)
+	out, err := host.Command("dengine-node backup >/tmp/file").CombinedOutput()
+	if err != nil {
+		t.Fatalf("backup: %v\n%s", err, out)
+	}
+	if len(out) > 0 {
+		t.Errorf("backup to stdout printed %q, want nothing", out)
 	}
 	checkRestorable(t, host.Path("/tmp/file"))
+}
+
+// If the command replaced the file instead, an rclone mount would store the empty one that the shell
+// has opened.
+func TestBackupToInheritedDescriptorIsWrittenInPlace(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{Nodes: 1, NoLB: true})
+	c.Put("a", "1")
+
+	for _, args := range []string{"/dev/stdout >file", "/dev/fd/3 3>file", "file >file"} {
+		t.Run(args, func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), "sh", "-c", `: >file && ln file opened && "$0" backup --at "$1" --out `+args,
+				filepath.Join(harness.Programs(t), "dengine-node"), c.Leader().Dir)
+			cmd.Dir = t.TempDir()
+
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Fatalf("backup: %v\n%s", err, out)
+			}
+			checkRestorable(t, filepath.Join(cmd.Dir, "opened"))
+		})
+	}
+}
+
+func TestBackupIsNotAppendedToOtherOutput(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{Nodes: 1, NoLB: true})
+	c.Put("a", "1")
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", `{ echo nohup: ignoring input; "$0" backup --at "$1"; } >file`,
+		filepath.Join(harness.Programs(t), "dengine-node"), c.Leader().Dir)
+	cmd.Dir = t.TempDir()
+
+	out, err := cmd.CombinedOutput()
+
+	if err == nil {
+		t.Error("backup succeeded, want an error")
+	}
+	if want := "is not empty"; !strings.Contains(string(out), want) {
+		t.Errorf("backup printed %q, want it to contain %q", out, want)
+	}
 }
 
 // Some network file systems accept every write and fsync, and only report a failed upload at close.
