@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
 	"testing"
 
@@ -38,5 +39,24 @@ func TestExactlyOneClusterClaimsPorts(t *testing.T) {
 		for s := range winners {
 			s.Remove()
 		}
+	}
+}
+
+func TestLinkToUsersFileIsNotReplaced(t *testing.T) {
+	t.Setenv("DENGINE_TEST_SOCKET_SUFFIX", fmt.Sprint("-link-", os.Getpid()))
+	t.Cleanup(func() { os.RemoveAll(sockdir.Path(os.Getuid())) })
+	dir := t.TempDir()
+	link := filepath.Join(dir, "link")
+	if err := errors.Join(os.Chmod(dir, 0o700), os.WriteFile(filepath.Join(dir, "file"), nil, 0o600), os.Symlink("file", link)); err != nil {
+		t.Fatal(err)
+	}
+
+	if s, err := Listen(dir, 0, link); err == nil {
+		s.Remove()
+		t.Error("Listen succeeded, want an error")
+	}
+
+	if target, _ := os.Readlink(link); target != "file" {
+		t.Errorf("the link points to %q, want the user's file", target)
 	}
 }

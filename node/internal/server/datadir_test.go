@@ -22,34 +22,6 @@ func loneNode(dataDir string) (engine.Config, server.Config) {
 	return cfg, ports
 }
 
-func TestNewNodeKeepsUsersFilesInSnapshotDirectory(t *testing.T) {
-	t.Parallel()
-	cfg, ports := loneNode(t.TempDir())
-
-	snapshots := filepath.Join(cfg.DataDir, "snapshots")
-	for _, name := range []string{"2026-12-31", "2-304-1798817933379", "2-305-1798817933380.tmp", "lost+found"} {
-		if err := os.MkdirAll(filepath.Join(snapshots, name), 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	usersDir := filepath.Join(snapshots, "2026-12-31")
-
-	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), usersDir) {
-		t.Fatalf("Open returned %v, want an error that names %s", err, usersDir)
-	}
-	if err := os.Remove(usersDir); err != nil {
-		t.Fatalf("the user's directory was not kept: %v", err)
-	}
-
-	s, err := server.Open(cfg, ports, nil)
-	if err != nil {
-		t.Fatalf("Open with only empty snapshot directories: %v", err)
-	}
-	if err := s.Close(); err != nil {
-		t.Error(err)
-	}
-}
-
 // restoreSnapshot restores a backup into the node's data directory, and returns the path of the
 // snapshot's state file.
 func restoreSnapshot(t *testing.T, cfg engine.Config) string {

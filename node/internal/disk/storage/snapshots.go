@@ -17,6 +17,8 @@ import (
 
 	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
 
@@ -44,8 +46,10 @@ type Snapshots struct {
 	ctx     context.Context // cancelled by Abandon
 
 	store *Store
+	self  raft.ServerID // this directory's member
 	files *raft.FileSnapshotStore
 	path  string
+	log   hclog.Logger
 
 	closeMu      sync.Mutex                   // serialises closing sinks, which updates newest
 	newest       atomic.Pointer[snapshotInfo] // points to a zero value if there is no snapshot
@@ -75,14 +79,19 @@ func (s *Store) SnapshotEnd() (index, term uint64) {
 	return newest.index, newest.term
 }
 
+// snapshotsIn returns a Snapshots that can only list and remove the files in d.
+func snapshotsIn(d *datadir.Dir, log hclog.Logger) *Snapshots {
+	return &Snapshots{path: d.File(snapshotsDir), self: raft.ServerID(d.Identity().ID), log: log}
+}
+
 // openSnapshots deletes any incomplete snapshots and loads the metadata of the latest complete one.
 func openSnapshots(store *Store) (*Snapshots, error) {
-	dir := store.cfg.Dir.Path
-	s := &Snapshots{store: store, path: filepath.Join(dir, snapshotsDir)}
+	s := snapshotsIn(store.cfg.Dir, store.cfg.Logger)
+	s.store = store
 	s.newest.Store(new(snapshotInfo))
 	s.ctx, s.Abandon = context.WithCancel(context.Background())
 
-	if err := s.removePartial("*"); err != nil {
+	if err := s.removeLeftovers(); err != nil {
 		return nil, err
 	}
 	if err := s.openFileStore(); err != nil {
@@ -125,6 +134,14 @@ func parseSnapshotID(id string) []uint64 {
 	return n
 }
 
+// isSnapshot reports whether name is that of a complete snapshot, even one that has lost its files.
+// A date such as 2026-12-31 is a valid ID too, so a name is not enough unless its time is plausible.
+func (s *Snapshots) isSnapshot(name string) bool {
+	const earliestMillis = 1e11 // in 1973
+	id := parseSnapshotID(name)
+	return id != nil && (id[2] >= earliestMillis || s.hasFiles(name))
+}
+
 // ids returns the IDs of all complete snapshots, newest first. Unrelated files are ignored.
 func (s *Snapshots) ids() (ids []string, err error) {
 	entries, err := os.ReadDir(s.path)
@@ -133,26 +150,13 @@ func (s *Snapshots) ids() (ids []string, err error) {
 	}
 
 	for _, e := range entries {
-		if parseSnapshotID(e.Name()) != nil {
+		if s.isSnapshot(e.Name()) {
 			ids = append(ids, e.Name())
 		}
 	}
 
 	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(parseSnapshotID(b), parseSnapshotID(a)) })
 	return ids, nil
-}
-
-// removeAllExcept deletes every complete snapshot other than the given one. It relies only on
-// directory names. raft's own cleanup uses the metadata, so it could keep a damaged snapshot and
-// delete the new one.
-func (s *Snapshots) removeAllExcept(newest string) error {
-	ids, err := s.ids()
-	for _, id := range ids {
-		if id != newest {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(s.path, id)))
-		}
-	}
-	return err
 }
 
 // readMeta reads a snapshot's metadata and checks that it is consistent with id.
@@ -230,13 +234,15 @@ func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	return nil
 }
 
+const headerPrefix = "dengine snapshot 1 "
+
 // snapshotHeader returns the first line of a state file. It contains all the metadata except Size,
 // which is not known yet, and Peers, which raft no longer uses.
 func snapshotHeader(meta raft.SnapshotMeta) []byte {
 	meta.Size = 0
 	meta.Peers = nil
 	b, _ := json.Marshal(meta) // cannot fail, since all fields are plain values
-	return fmt.Appendf(nil, "dengine snapshot 1 %s\n", b)
+	return fmt.Appendf(nil, "%s%s\n", headerPrefix, b)
 }
 
 // load passes the latest snapshot, if any, to restore.

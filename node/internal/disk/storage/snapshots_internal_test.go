@@ -28,13 +28,18 @@ func TestStartupToleratesPartlyDeletedOldSnapshot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
+			d, err := datadir.Open(dir, "n1")
+			must(t, err)
+			defer d.Close()
+			members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(d.Identity().ID), Address: "n1"}}}
+			_, trans := raft.NewInmemTransport("")
 			open := func() (*Snapshots, error) {
-				return openSnapshots(&Store{cfg: Config{Dir: &datadir.Dir{Path: dir}, Logger: hclog.NewNullLogger()}})
+				return openSnapshots(&Store{cfg: Config{Dir: d, Logger: hclog.NewNullLogger()}})
 			}
 			s, err := open()
 			must(t, err)
 			create := func(index uint64) raft.SnapshotSink {
-				sink, err := s.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
+				sink, err := s.Create(raft.SnapshotVersionMax, index, 1, members, 1, trans)
 				must(t, err)
 				return sink
 			}
@@ -74,7 +79,10 @@ func TestStartupToleratesPartlyDeletedOldSnapshot(t *testing.T) {
 			if index := s.latest().index; index != 10 {
 				t.Errorf("latest snapshot index = %d, want 10", index)
 			}
-			must(t, s.removeAllExcept(s.latest().id))
+			must(t, s.removeAllExcept(s.latest().id, ""))
+			if entries, _ := os.ReadDir(s.path); len(entries) != 1 {
+				t.Errorf("the snapshot directory contains %v, want only the latest snapshot", entries)
+			}
 			wantOnlySnapshot(t, s, latest.ID())
 		})
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/hclogzap"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/disk/backup"
@@ -73,7 +74,7 @@ func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 		return err
 	}
 
-	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
+	if err := storage.RemoveInterruptedRestore(j.Dir, hclogzap.New(j.Logger)); err != nil {
 		return err
 	}
 	if asCopy {
