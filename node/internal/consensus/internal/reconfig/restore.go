@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/hclogzap"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
@@ -28,13 +29,16 @@ var ErrHasData = errors.New(
 // addresses for 30 s.
 const restoreTimeout = 45 * time.Second
 
-// Restore bootstraps a cluster from admin.BackupFile in the data directory. This node starts as the
+// Restore bootstraps a cluster from the named file in the data directory. This node starts as the
 // only member, and the others join as usual. If asCopy is set, the new cluster is unrelated to the
 // one that was backed up.
 //
 // Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
 // first initial member, and all initial members must report that they are empty.
-func (j *Joiner) Restore(asCopy bool) error {
+func (j *Joiner) Restore(file string, asCopy bool) error {
+	if file != admin.BackupFile && !durable.IsPartial(file, admin.BackupFile) {
+		return fmt.Errorf("%q is not a file that the restore command created", file)
+	}
 	if first := slices.Min(j.initialNames()); first != j.Local.Name {
 		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
@@ -45,7 +49,7 @@ func (j *Joiner) Restore(asCopy bool) error {
 		step, reason, _ := j.firstStep(true)
 		switch {
 		case step == membership.Bootstrap:
-			return j.bootstrapFromBackup(asCopy)
+			return j.bootstrapFromBackup(file, asCopy)
 		case step == membership.Join:
 			return ErrHasData
 		case !clock.Sleep(ctx, time.Second):
@@ -57,14 +61,18 @@ func (j *Joiner) Restore(asCopy bool) error {
 // bootstrapFromBackup writes the state from the backup, then commits the restore by writing the
 // directory's identity. If we crash in between, the directory still counts as empty; see
 // storage.RemoveInterruptedRestore.
-func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
+func (j *Joiner) bootstrapFromBackup(name string, asCopy bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {
 		return ErrHasData
 	}
 
-	file, err := os.Open(j.Dir.File(admin.BackupFile))
+	// Open the file only now, so that a command can withdraw its request by removing it.
+	file, err := os.Open(j.Dir.File(name))
+	if errors.Is(err, os.ErrNotExist) && name != admin.BackupFile {
+		return errors.New("this restore was interrupted, or another one has replaced it")
+	}
 	if err != nil {
 		return err
 	}
