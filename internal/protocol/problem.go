@@ -20,6 +20,7 @@ const (
 	CodeOutOfService      = "out_of_service"
 	CodeSessionUnknown    = "session_unknown"
 	CodeDeduplicationFull = "deduplication_full"
+	CodeKeyShareExceeded  = "idempotency_share_exceeded"
 )
 
 // Problem is an error response. Its body is {"error":code,"message":message}.

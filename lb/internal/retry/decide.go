@@ -46,6 +46,10 @@ type Attempt struct {
 	// starting up or shutting down, or if it rejected a read during a failover.
 	Unready bool
 
+	// TableFull is set if the leader had no space for the write's idempotency key. That usually lasts
+	// for minutes, so it is not worth waiting for.
+	TableFull bool
+
 	// Decided is set if the response is the state machine's result for the write's sequence number,
 	// whether it was executed by this attempt or an earlier one.
 	Decided bool
@@ -175,7 +179,7 @@ func decideResponse(s Situation) Verdict {
 		return Forward // the outcome is reported as unknown
 	case s.InDoubt(): // don't forward a rejection, since an earlier attempt may have been executed
 		return s.replayOrFail()
-	case !s.CanResend || !s.HasTime:
+	case !s.CanResend || !s.HasTime, a.TableFull:
 		return Forward
 	case a.Status == fasthttp.StatusGone && !s.IsAppRequest && s.HasAlternative:
 		return RetryOther // a node that has just loaded a snapshot remembers fewer changes than the others

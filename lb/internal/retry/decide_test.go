@@ -202,7 +202,7 @@ func forEachSituation(visit func(Situation)) {
 	s := Situation{Class: Write}
 	a := &s.Attempt
 	flags := []*bool{
-		&a.Sent, &a.Reused, &a.Unready, &a.Decided, &a.SessionExpired, &a.FailedOver,
+		&a.Sent, &a.Reused, &a.Unready, &a.TableFull, &a.Decided, &a.SessionExpired, &a.FailedOver,
 		&s.CanResend, &s.HasAlternative, &s.HasTime, &s.HasSeq, &s.InDoubtBefore,
 		&s.IsAppRequest, &s.MayCrashNodes, &s.LostAgain, &s.SentBefore,
 	}
@@ -228,7 +228,7 @@ func isPossible(s Situation) bool {
 	a := s.Attempt
 	switch {
 	case a.Kind != Responded: // these fields describe a response
-		return !a.Unready && !a.Decided && !a.SessionExpired
+		return !a.Unready && !a.TableFull && !a.Decided && !a.SessionExpired
 	case !a.Sent:
 		return false
 	case a.Status == 410 && s.HasAlternative:

@@ -53,8 +53,8 @@ var errorMappings = []errorMapping{
 		"this sequence number was used for a different write; reuse a number only to retry the same write"},
 	{engine.ErrDeduplicationFull, unavailable, protocol.CodeDeduplicationFull,
 		"the deduplication table is full; try again when some entries have expired"},
-	{consensus.ErrKeyShareExceeded, unavailable, "idempotency_share_exceeded",
-		"the remaining space for idempotency keys is reserved for other clients; try again when some entries have expired"},
+	{consensus.ErrKeyShareExceeded, unavailable, protocol.CodeKeyShareExceeded,
+		"the remaining space for idempotency keys is reserved for series and for other clients; try again when some entries have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
 		"a different request already used this Idempotency-Key or a higher number in its series; " +
 			"it may have been the same operation, so check what it wrote"},
