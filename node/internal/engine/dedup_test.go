@@ -249,7 +249,7 @@ func TestOneClientCannotFillIdempotencyTable(t *testing.T) {
 	wantStatus(t, "retry", retry, 200, "")
 	wantHeader(t, "retry", retry, "Idempotency-Replayed", "true")
 
-	for i := range limit - stored {
+	for i := range limit*9/10 - stored { // the rest is reserved for series
 		wantStatus(t, fmt.Sprintf("PUT %d from another client", i), put("modest", i), 200, "")
 	}
 }

@@ -97,12 +97,12 @@ func TestFullDedupTableRejectsNewIDsButServesRetries(t *testing.T) {
 		t.Fatalf("first PUT: status = %d, want 200", resp.Status)
 	}
 
-	const other = "Authorization: Basic other" // the first client has used up its share
+	const second = "Idempotency-Key: dengine-series:a:1" // an ordinary key would exceed the client's share
 	for name, resp := range map[string]harness.Response{
 		"session": c.Do("POST", protocol.PathSession, "", "Dengine-Session: new"),
-		"key":     put(other, "Idempotency-Key: second"),
-		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
-		"retry":   put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
+		"key":     put(second),
+		"both":    put(second, session, "Dengine-Sequence: 1"),
+		"retry":   put(second, session, "Dengine-Sequence: 1"),
 	} {
 		wantError(t, name, resp, 503, "deduplication_full")
 		wantHeader(t, name, resp, "Dengine-Outcome", "not-applied")

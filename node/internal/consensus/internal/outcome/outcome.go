@@ -18,7 +18,7 @@ var (
 	ErrNotLeader        = errors.New("this node is not the leader")
 	ErrNoLeader         = errors.New("no leader is known")
 	ErrOverloaded       = errors.New("too many writes are waiting")
-	ErrKeyShareExceeded = errors.New("the deduplication table is nearly full, and this client holds the most idempotency keys")
+	ErrKeyShareExceeded = errors.New("the deduplication table is nearly full, and this client has used its share")
 	ErrClosed           = errors.New("the node is shutting down")
 	ErrStarting         = errors.New("the node is starting")
 	ErrBehind           = errors.New("timed out waiting for the node to apply the requested index")
