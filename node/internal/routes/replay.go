@@ -1,0 +1,112 @@
+package routes
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// digestField starts the first header line of a response that is stored under an idempotency key. No
+// version sends a stored Dengine- header to the client. See DESIGN.md.
+const digestField = protocol.HeaderPrefix + "Digest: "
+
+// statusLen is the length of the status code that starts an httpapi.StoredResponse.
+const statusLen = 3
+
+var errHeadersDiffer = consensus.Unknown(fmt.Errorf("%w: the first request had different headers", engine.ErrKeyReused))
+
+// A headerDigest is a hash of the request headers that could identify a user. It is empty if the
+// headers need not be compared.
+type headerDigest string
+
+func digestHeaders(header http.Header) headerDigest {
+	var names []string
+	for name := range header {
+		if !mayChangeInRetry(name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+
+	hash := sha256.New()
+	for _, name := range names {
+		for _, value := range header[name] {
+			hash.Write([]byte(name + ":" + value + "\n"))
+		}
+	}
+	return headerDigest(base64.RawStdEncoding.EncodeToString(hash.Sum(nil)[:16]))
+}
+
+// addTo returns the form in which to store an encoded response.
+func (d headerDigest) addTo(response []byte) []byte {
+	if d == "" {
+		return response
+	}
+	return slices.Concat(response[:statusLen], []byte(digestField+d+"\r\n"), response[statusLen:])
+}
+
+// removeFrom undoes addTo. It reports false if the response was stored for a request with other
+// headers.
+func (d headerDigest) removeFrom(stored string) (response string, ok bool) {
+	rest, found := strings.CutPrefix(stored[min(statusLen, len(stored)):], digestField)
+	if !found {
+		return stored, true
+	}
+
+	digest, rest, _ := strings.Cut(rest, "\r\n")
+	if d != "" && digest != string(d) {
+		return "", false
+	}
+	return stored[:statusLen] + rest, true
+}
+
+// mayChangeInRetry reports whether a client or proxy may give a header a different value in each
+// attempt. name must be in canonical form.
+//
+// A header that is missing here only causes a retry to be rejected, but one that is listed by mistake
+// can leak a response. Don't add prefixes such as X-Forwarded- or X-Envoy-, which include identities.
+func mayChangeInRetry(name string) bool {
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	endsWithWords := func(words string) bool {
+		rest, ok := strings.CutSuffix(name, words)
+		return ok && (rest == "" || strings.HasSuffix(rest, "-"))
+	}
+	return slices.Contains(changingNames, name) ||
+		slices.ContainsFunc(changingPrefixes, hasPrefix) ||
+		slices.ContainsFunc(changingEndings, endsWithWords)
+}
+
+var changingNames = []string{
+	// These are already part of the key or its scope.
+	"Authorization", protocol.HeaderIdempotencyKey,
+
+	// The connection and the encoding. A multipart body has a new boundary in each attempt.
+	"Accept-Encoding", "Cache-Control", "Connection", "Content-Digest", "Content-Length", "Content-Md5", "Content-Type",
+	"Date", "Early-Data", "Expect", "Http2-Settings", "Keep-Alive", "Pragma", "Priority", "Proxy-Connection", "Te",
+	"Trailer", "Upgrade",
+
+	// The path that the request took.
+	"Cdn-Loop", "Cf-Connecting-Ip", "Forwarded", "True-Client-Ip", "Via", "X-Client-Ip", "X-Envoy-External-Address",
+	"X-Envoy-Internal", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto",
+	"X-Forwarded-Scheme", "X-Forwarded-Server", "X-Forwarded-Ssl", "X-Original-Forwarded-For", "X-Real-Ip", "X-Scheme",
+
+	// Tracing and retries.
+	"Amz-Sdk-Invocation-Id", "Amz-Sdk-Request", "B3", "Baggage", "Cf-Ray", "Grpc-Trace-Bin", "Newrelic", "Sw8",
+	"X-Amz-Cf-Id", "X-Azure-Ref", "X-Ot-Span-Context", "X-Queue-Start", "X-Request-Start", "X-Unique-Id", "X-Varnish",
+}
+
+var changingPrefixes = []string{protocol.HeaderPrefix, "Ot-Tracer-", "X-B3-", "X-Datadog-"}
+
+// changingEndings matches tracing and retry headers whatever their vendor, as in X-Amzn-Trace-Id.
+var changingEndings = []string{
+	"Correlation-Id", "Request-Id", "Span-Id", "Trace", "Trace-Context", "Trace-Id", "Traceparent", "Tracestate",
+	"Attempt", "Attempt-Count", "Attempt-Number", "Attempts", "Deadline", "Retries", "Retry", "Retry-Count", "Retry-Num",
+	"Retry-Number", "Retry-Reason", "Timeout", "Timeout-Ms",
+}
