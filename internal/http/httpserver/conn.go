@@ -239,6 +239,15 @@ func (c *Conn) closeWrite() error {
 // goroutine to exit. It is safe to call from any goroutine.
 func (c *Conn) CloseSoon() { _ = c.socket.Close() }
 
+// Reset is like CloseSoon but discards any unsent data, and the client sees an error rather than what
+// could pass for the end of a response.
+func (c *Conn) Reset() { c.socket.Reset() }
+
+// AfterRequest registers release to be called when the current request is over, which includes its
+// streamed response or tunnel. Unlike Exchange.Defer, it can be combined with those. Only one function
+// can be registered per request.
+func (c *Conn) AfterRequest(release func()) { c.exchange.release = release }
+
 // ClientGone reports whether the client has closed the connection. A half-close counts too, since
 // we can't tell the two apart and HTTP clients have no need to half-close.
 func (c *Conn) ClientGone() bool { return c.socket.PeerClosed() }

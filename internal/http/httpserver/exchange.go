@@ -28,6 +28,7 @@ type Exchange struct {
 	reserved   int        // bytes charged against Limits.MemoryBytes
 	reservedBy netip.Addr // the client that the reservation is charged to
 	done       func()     // see Defer
+	release    func()     // see Conn.AfterRequest
 	resumed    bool
 }
 
@@ -138,6 +139,10 @@ func (x *Exchange) Defer(done func()) { x.done = done }
 
 // finish releases the request's resources once the response has been sent or has failed.
 func (x *Exchange) finish() {
+	if release := x.release; release != nil {
+		x.release = nil
+		release()
+	}
 	if done := x.done; done != nil {
 		x.done = nil
 		done()

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,7 +43,8 @@ type Security struct {
 	settings  Settings
 	log       *zap.Logger
 	logged    []string              // problems that LogProblems has reported
-	reloadErr atomic.Pointer[error] // result of the last reload; points to nil on success
+	certsErr  atomic.Pointer[error] // result of the last reload; points to nil on success
+	tokensErr atomic.Pointer[error] // likewise
 }
 
 // API describes a node's HTTP API port. It is the zero value if the node does not serve the API.
@@ -77,7 +79,8 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 		}
 	}
 
-	_ = s.reload() // expired or not yet valid certificates are reported by Warnings
+	s.tokensErr.Store(new(error))
+	_ = s.reloadCerts() // expired or not yet valid certificates are reported by Warnings
 	return s, nil
 }
 
@@ -88,43 +91,53 @@ func Check(settings Settings) (warnings []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := *s.reloadErr.Load(); err != nil {
+	if err := *s.certsErr.Load(); err != nil {
 		return nil, err
 	}
 	return s.Warnings(), nil
 }
 
-// reload rereads the certificates and tokens. It returns an error if a file needs to be replaced.
-// The previous contents of an unusable file remain in effect.
-func (s *Security) reload() error {
+// reloadCerts rereads the certificates. It returns an error if a file needs to be replaced. The
+// previous contents of an unusable file remain in effect.
+func (s *Security) reloadCerts() error {
 	var err error
 	if s.Servers != nil {
 		err = s.Servers.Reload()
 	}
-	if s.Tokens != nil {
-		err = errors.Join(err, s.Tokens.Reload())
-	}
-	s.reloadErr.Store(&err)
+	s.certsErr.Store(&err)
 	return errors.Join(err, s.Servers.Expiring())
+}
+
+// pollTokens rereads the tokens file. It returns an error if the file needs to be fixed.
+func (s *Security) pollTokens() error {
+	err := s.Tokens.poll()
+	s.tokensErr.Store(&err)
+	return err
 }
 
 // Watch reloads the files as they change, until ctx is done. It logs a daily reminder about any
 // that need to be replaced.
 func (s *Security) Watch(ctx context.Context) {
-	watch(ctx, s.log, s.reload)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+
+	if s.Tokens != nil {
+		wg.Go(func() { watch(ctx, s.log, pollInterval, s.pollTokens) })
+	}
+	watch(ctx, s.log, certsInterval, s.reloadCerts)
 }
 
 const (
-	reloadInterval   = 4 * time.Second
+	certsInterval    = 4 * time.Second
 	reminderInterval = 24 * time.Hour
 )
 
-// watch calls check every reloadInterval until ctx is done, logging each error once a day.
+// watch calls check at the given interval until ctx is done, logging each error once a day.
 //
 // An error is only logged if it occurs twice in a row, since files can be briefly inconsistent
 // while they are being copied.
-func watch(ctx context.Context, log *zap.Logger, check func() error) {
-	tick := time.Tick(reloadInterval)
+func watch(ctx context.Context, log *zap.Logger, interval time.Duration, check func() error) {
+	tick := time.Tick(interval)
 	var previous, logged string
 	var loggedAt time.Time
 	for {

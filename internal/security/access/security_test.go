@@ -21,7 +21,7 @@ func TestPersistentReloadErrorIsLoggedOncePerDay(t *testing.T) {
 		defer cancel()
 		var problem atomic.Value
 		problem.Store("")
-		go watch(ctx, zap.New(core), func() error {
+		go watch(ctx, zap.New(core), certsInterval, func() error {
 			if text := problem.Load().(string); text != "" {
 				problem.CompareAndSwap("copying", "")
 				return errors.New(text)

@@ -37,10 +37,13 @@ func SplitWarning(warning string) (problem, fix string) {
 
 // Problems is like Warnings but omits the renewal reminders from certs.Store.Expiring.
 func (s *Security) Problems() (out []string) {
-	if err := *s.reloadErr.Load(); err != nil {
+	if err := *s.certsErr.Load(); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {
 			out = append(out, "a file is unusable, so its previous contents stay in use until it is fixed: "+line)
 		}
+	}
+	if err := *s.tokensErr.Load(); err != nil {
+		out = append(out, "only tokens on valid lines of a readable file are accepted, and the next start will fail: "+err.Error())
 	}
 
 	var exposed, unauthenticated []string

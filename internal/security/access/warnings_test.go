@@ -93,7 +93,7 @@ func TestInvalidTokensFileIsReportedUntilFixed(t *testing.T) {
 
 	for i, text := range []string{"typo", "typo", tokenLine("b")} {
 		writeLines(t, settings.Tokens, text)
-		_ = s.reload()
+		_ = s.pollTokens()
 
 		broken := text == "typo"
 		if got := strings.Contains(fmt.Sprint(s.Problems()), settings.Tokens); got != broken {

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"net/http"
@@ -15,10 +14,6 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
-
-// permissionCheckInterval is how often a long poll that is waiting for a change rechecks its token's
-// permissions. Every poll is also authorized again before it responds.
-const permissionCheckInterval = 2 * time.Second
 
 // argQueue makes a long poll for a key wait in line until the key is absent. Its value is how long
 // the client needs to create the key.
@@ -35,7 +30,7 @@ type readFunc func(engine.Reader) (resp Response, seen kv.Check, unchanged bool)
 // A longPoll holds the state of a long poll while its request is suspended.
 type longPoll struct {
 	options         engine.ReadOptions
-	authorization   []byte
+	token           *access.Token
 	start, deadline time.Time
 
 	state       engine.Reader
@@ -72,10 +67,10 @@ func (a *API) serveLongPoll(
 		opts.Level = engine.Linearizable
 		now := time.Now()
 		*poll = longPoll{
-			options:       opts,
-			authorization: bytes.Clone(r.fields[fieldAuthorization]),
-			start:         now,
-			deadline:      now.Add(wait),
+			options:  opts,
+			token:    r.token,
+			start:    now,
+			deadline: now.Add(wait),
 		}
 		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) })
 	}
@@ -89,12 +84,11 @@ func (a *API) serveLongPoll(
 		return resp
 	}
 
+	if unchanged {
+		waiter = nil // it joins the queue after the first change
+	}
 	return a.suspend(x, func(ctx context.Context) {
-		if unchanged {
-			poll.err = a.awaitChange(ctx, poll, seen)
-		} else {
-			poll.err = a.awaitVacancy(ctx, poll, *waiter)
-		}
+		poll.err = a.awaitNews(ctx, poll, seen, waiter)
 		if errors.Is(poll.err, consensus.ErrInterrupted) {
 			a.awaitReadIndex(ctx, poll)
 		}
@@ -127,39 +121,31 @@ func (a *API) awaitReadIndex(ctx context.Context, poll *longPoll) {
 	poll.state, poll.err = a.node.Reader(ctx, poll.options)
 }
 
-// awaitChange blocks until the watched range changes or the token loses access to it, and returns
-// nil in both cases. It returns consensus.ErrInterrupted if the state needs to be confirmed again.
-func (a *API) awaitChange(ctx context.Context, poll *longPoll, seen kv.Check) error {
-	for {
-		remaining := time.Until(poll.deadline)
-		if remaining <= 0 {
-			return consensus.ErrInterrupted
-		}
-		if a.security.Tokens != nil {
-			remaining = min(remaining, permissionCheckInterval)
-		}
-
-		waitCtx, cancel := context.WithTimeout(ctx, remaining)
-		err := a.node.AwaitChange(waitCtx, []kv.Check{seen}, poll.roleChanged)
-		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) {
-			return err
-		}
-
-		token, err := a.security.Tokens.Find(poll.authorization)
-		if err != nil || token.Check(access.Read, []byte(seen.Range.Key)) != nil {
-			return nil // the request will fail authorization when it resumes
-		}
+// awaitNews blocks until the watched range changes or, if waiter is not nil, until the key is absent
+// and the poll is next in its queue. It returns consensus.ErrInterrupted if the state needs to be
+// confirmed again, or if the token has lost access, in which case the request fails when it resumes.
+func (a *API) awaitNews(ctx context.Context, poll *longPoll, seen kv.Check, waiter *engine.Waiter) error {
+	remaining := time.Until(poll.deadline)
+	if remaining <= 0 {
+		return consensus.ErrInterrupted
 	}
-}
 
-// awaitVacancy blocks until the key is absent and the poll is next in its queue. It returns
-// consensus.ErrInterrupted if the state needs to be confirmed again.
-func (a *API) awaitVacancy(ctx context.Context, poll *longPoll, w engine.Waiter) error {
-	ctx, cancel := context.WithDeadlineCause(ctx, poll.deadline, consensus.ErrInterrupted)
-	defer cancel()
+	ctx, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	end := func() { interrupt(consensus.ErrInterrupted) }
+	defer time.AfterFunc(remaining, end).Stop()
 
-	err := a.node.AwaitVacancy(ctx, w, poll.roleChanged)
+	key := []byte(seen.Range.Key)
+	allows := func(token *access.Token) bool {
+		return token.Allows(access.Read, key) && (waiter == nil || token.Allows(access.Write, key))
+	}
+	release := a.security.Tokens.Guard(poll.token, allows, end)
+	defer release()
+
+	if waiter == nil {
+		return a.node.AwaitChange(ctx, []kv.Check{seen}, poll.roleChanged)
+	}
+	err := a.node.AwaitVacancy(ctx, *waiter, poll.roleChanged)
 	poll.isNext = err == nil
 	return err
 }

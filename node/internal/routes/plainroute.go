@@ -55,6 +55,7 @@ var errAbandoned = fmt.Errorf("%w: the node shut down before this route's handle
 func (a *app) servePlain(r httpapi.AppRequest, req *http.Request, leave func()) {
 	x := r.Exchange
 	ctx, cancel := x.Conn().CancelOnDisconnect(a.node.Context())
+	r.EndIfRevoked(cancel)
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
 	body := newRequestBody(x, r.API.Limits().BodyBytes)
 	req.Body = http.NoBody
