@@ -102,7 +102,7 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 		// The backoff only protects the backend we just tried, so skip it if there is a new leader.
 		leaderChanged := !x.isRead && (backend != x.attempt.backend || x.dedup.epoch != epoch)
 		switch {
-		case x.clusterReplaced(backend, view), view.Misconfigured():
+		case x.clusterReplaced(backend, view), view.Misconfigured(), view.AllUnprotected():
 			return nil, waitExpired
 		case backend == nil: // the last attempt's failure is no longer the reason we are waiting
 			x.attempt.err = nil

@@ -1,0 +1,138 @@
+package routing
+
+import (
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/valyala/fasthttp"
+)
+
+// The rules in this file are explained under "Nodes without tokens" in lb/DESIGN.md.
+
+// protection says what stands between a node's data and a client without a token.
+type protection uint8
+
+const (
+	protectionUnknown  protection = iota
+	protectionNone                // /kv and any routes are open to everyone
+	protectionKVClosed            // an application's routes are open, but it does not serve /kv
+	protectionTokens              // the node has a tokens file, which decides
+)
+
+// A protectionProbe holds the result of asking a node about its protection.
+type protectionProbe struct {
+	result  protection
+	epoch   string // of the report that result applies to, since a node can restart without its tokens
+	started time.Time
+	running bool
+}
+
+const noTokensReason = "does not check tokens, although the balancer's tokens file restricts access; " +
+	"set tokens on every node"
+
+// excludeUnprotected takes nodes out of rotation if they would, or might, let anonymous clients do more
+// than the balancer's tokens file allows. r.mu must be held.
+func (r *Registry) excludeUnprotected(nodes []Node) {
+	if r.tokens == nil || !r.cfg.Checks.IsDengine() {
+		return
+	}
+	kvIsPublic := r.tokens.AllowsAnonymous(access.Read, nil) && r.tokens.AllowsAnonymous(access.Write, nil)
+	routesArePublic := r.tokens.AllowsAnonymous(access.Route, []byte("/"))
+
+	for i := range nodes {
+		n := &nodes[i]
+		if !n.Up && !n.Primary {
+			n.Backend.protection.result = protectionUnknown
+			continue
+		}
+
+		routesOK := routesArePublic || !n.Routes
+		isCandidate := n.Ready || n.Primary || n.Deduplicates
+		if !isCandidate || n.Tokens || (kvIsPublic && routesOK) {
+			continue
+		}
+
+		switch p := r.protectionOf(n.Backend); {
+		case p == protectionTokens, p == protectionKVClosed && routesOK:
+			continue
+		case p == protectionUnknown:
+			n.Reason = "it has not yet shown that it checks tokens"
+		default:
+			n.Reason = "it " + noTokensReason
+			n.unprotected = true
+			n.unprotectedLeader = n.Primary
+		}
+		n.Ready, n.Primary, n.Deduplicates = false, false, false
+	}
+}
+
+// protectionOf returns what is known about be's protection. Unless be has a tokens file, it also asks
+// again in the background, at most once a second. r.mu must be held.
+func (r *Registry) protectionOf(be *Backend) protection {
+	probe := &be.protection
+	epoch := be.observation.Report.Epoch
+	if probe.epoch != epoch {
+		*probe = protectionProbe{epoch: epoch, running: probe.running}
+	}
+
+	due := probe.result != protectionTokens && time.Since(probe.started) >= time.Second
+	if due && !probe.running && r.ctx.Err() == nil {
+		probe.running = true
+		probe.started = time.Now()
+		r.wg.Go(func() {
+			result := r.askProtection(be)
+
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			probe.running = false
+			if probe.epoch == epoch && result != protectionUnknown {
+				probe.result = result
+			}
+			if r.ctx.Err() == nil {
+				r.publish()
+			}
+		})
+	}
+	return probe.result
+}
+
+// askProtection reads a key with a token that cannot exist. Any tokens file rejects that, whatever it
+// grants to anonymous clients.
+func (r *Registry) askProtection(be *Backend) protection {
+	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathKey+"dengine-lb-token-check?consistency=eventual")
+	request.Set(fasthttp.HeaderAuthorization, "Bearer dengine-lb-token-check")
+
+	switch resp, err := roundTripOnce(r.ctx, be, request, be.Timeouts.Raise(portCheckTimeout)); {
+	case err != nil:
+		return protectionUnknown
+	case resp.Status == http.StatusUnauthorized:
+		return protectionTokens
+	case resp.Code() == "kv_closed":
+		return protectionKVClosed
+	}
+	return protectionNone
+}
+
+// UnprotectedReason returns an explanation if reads, or else writes, have nowhere to go because of a
+// node that does not check tokens. Otherwise it returns "".
+func (v *View) UnprotectedReason(isRead bool) string {
+	for _, n := range v.Nodes {
+		blocksWrites := n.unprotectedLeader && v.LeaderIndex < 0
+		blocksAll := n.unprotected && len(v.Readers) == 0
+		if blocksAll || (blocksWrites && !isRead) {
+			return "node " + n.Name() + " " + noTokensReason
+		}
+	}
+	return ""
+}
+
+// AllUnprotected reports whether no node that is up checks tokens as it must, so that holding
+// requests is pointless.
+func (v *View) AllUnprotected() bool {
+	isUnprotected := func(n Node) bool { return n.unprotected }
+	mayServe := func(n Node) bool { return !n.unprotected && (n.Up || n.isUnchecked()) }
+	return slices.ContainsFunc(v.Nodes, isUnprotected) && !slices.ContainsFunc(v.Nodes, mayServe)
+}
