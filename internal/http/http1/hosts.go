@@ -2,9 +2,12 @@ package http1
 
 import (
 	"bytes"
+	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
@@ -17,6 +20,41 @@ import (
 // own DNS name at 127.0.0.1 so that its scripts can reach local ports. Such requests still carry
 // the site's name in Host.
 type Hosts []string
+
+// ParseHosts splits a list of names at commas, semicolons and spaces. It rejects a name that no Host
+// header could match.
+func ParseHosts(list string) ([]string, error) {
+	names := strings.FieldsFunc(list, func(r rune) bool { return r == ',' || r == ';' || unicode.IsSpace(r) })
+	if len(names) == 0 {
+		return nil, fmt.Errorf("%q contains no host name", list)
+	}
+
+	for _, name := range names {
+		_, err := netip.ParseAddr(name)
+		_, port := splitPort([]byte(name))
+		if err != nil && (port != nil || !isValidHost([]byte(name))) {
+			return nil, fmt.Errorf("%q must be a host name such as db.example, without a scheme, a port or a wildcard", name)
+		}
+	}
+	return names, nil
+}
+
+// LoopbackHosts returns the default allowlist for a listener that is bound to addr, and known by the
+// host:port addresses in own. It is empty unless addr is a loopback address, because we cannot know
+// which names other machines use.
+func LoopbackHosts(addr net.Addr, own ...string) Hosts {
+	if tcp, ok := addr.(*net.TCPAddr); !ok || !tcp.IP.IsLoopback() {
+		return nil
+	}
+
+	hosts := Hosts{"localhost"}
+	for _, hostPort := range own {
+		if host, _, _ := net.SplitHostPort(hostPort); host != "" {
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts
+}
 
 // Check returns an error if host is not allowed.
 func (h Hosts) Check(host []byte) *protocol.Problem {

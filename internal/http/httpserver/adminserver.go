@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
@@ -20,6 +21,10 @@ type AdminConfig struct {
 	TLS       *tls.Config   // if nil, TLS is disabled
 	Mode      certs.Mode    // determines whether plaintext is accepted
 	IdleGrace time.Duration // see Config
+
+	// DefaultHosts is used if Hosts is empty. It does not apply to /livez and /readyz, which proxies
+	// often check under a name of their own.
+	DefaultHosts http1.Hosts
 }
 
 // NewAdmin returns a Server for a health or admin port, which only accepts small request bodies.
@@ -31,6 +36,7 @@ func NewAdmin(ln net.Listener, c AdminConfig, log *zap.Logger) *Server {
 	limits.Hosts = c.Hosts
 
 	probes := []string{"/livez", "/readyz"} // exempt from TLS, so that enabling it doesn't break health checks
+	limits.DefaultHosts(c.DefaultHosts, func(target []byte) bool { return !slices.Contains(probes, string(target)) })
 	s := New(ln, Config{
 		Limits:     limits,
 		TLS:        c.TLS,

@@ -29,6 +29,8 @@ type Limits struct {
 
 	Conns int         // maximum number of open connections
 	Hosts http1.Hosts // allowed values of the Host header; if empty, all are allowed
+	// ChecksHost reports whether Hosts applies to a request target. If nil, it applies to all of them.
+	ChecksHost func(target []byte) bool
 	// TrustedProxies lists the networks that may identify the original client in a PROXY header.
 	TrustedProxies []netip.Prefix
 }
@@ -71,7 +73,18 @@ func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protoc
 	if head.Length > l.BodyBytes {
 		return BodyTooLarge(l.BodyBytes)
 	}
+	if l.ChecksHost != nil && !l.ChecksHost(head.Target) {
+		return nil
+	}
 	return l.Hosts.Check(head.Host)
+}
+
+// DefaultHosts restricts the Host header for the targets that match, unless l already has an
+// allowlist.
+func (l *Limits) DefaultHosts(hosts http1.Hosts, match func(target []byte) bool) {
+	if len(l.Hosts) == 0 && len(hosts) > 0 {
+		l.Hosts, l.ChecksHost = hosts, match
+	}
 }
 
 // ReadProblem converts an error from reading a request into a response. If a limit was exceeded,

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -52,6 +53,15 @@ type API struct {
 	Listen         string        // host:port
 	Hosts          http1.Hosts   // Host header values accepted on all of the node's HTTP ports
 	PlaintextConns func() uint64 // returns the number of unencrypted connections accepted so far
+}
+
+// DefaultHosts returns the names under which a listener serves keys or admin endpoints if allowed-hosts
+// is not set; see http1.LoopbackHosts. With tokens, any name will do, since a web page has no token.
+func (s *Security) DefaultHosts(addr net.Addr, own ...string) http1.Hosts {
+	if s.Tokens != nil {
+		return nil
+	}
+	return http1.LoopbackHosts(addr, own...)
 }
 
 // OpenSecurity loads the certificates and tokens. The now function is used to check for expiry.

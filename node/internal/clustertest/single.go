@@ -25,6 +25,7 @@ func StartSingleWithLogger(tb testing.TB, log *zap.Logger, opts ...func(*engine.
 	tb.Helper()
 	cfg := SingleNodeConfig(tb)
 	ports := server.Config{Listen: "127.0.0.1:0", HealthListen: "127.0.0.1:0"}
+	ports.AllowedHosts = []string{"x"} // used by handwritten requests
 	cfg.ReadTimeout = harness.WaitTimeout
 	for _, opt := range opts {
 		opt(&cfg)

@@ -46,13 +46,13 @@ func TestLeaderlessNodeDropsWriteWhenClientDisconnects(t *testing.T) {
 	harness.Until(t, "the cluster to lose its leader", func() bool { return nodes[0].Node.Group.Report().Leader.ID == "" })
 
 	c := clustertest.Dial(t, nodes[0].Addr())
-	_, _ = io.WriteString(c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
+	_, _ = io.WriteString(c, "PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx")
 	clustertest.AbandonWrite(t, c, func() {})
 
 	// The same goes for a batch.
 	batch := batchBody(`"put":"a","value":"x"`, `"delete":"b"`)
 	c = clustertest.Dial(t, nodes[0].Addr())
-	fmt.Fprintf(c, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
+	fmt.Fprintf(c, "POST /kv/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
 	clustertest.AbandonWrite(t, c, func() {})
 
 	// With failfast, the node gives up even though the client is still connected.
@@ -67,9 +67,9 @@ func TestQueuedWritesAreDroppedIfMultiplexedConnectionCloses(t *testing.T) {
 	node := clustertest.StartSingleWithClient(t)
 	node.Write("watched", "x")
 	etag := node.Do("GET", "/kv/watched", "").Header.Get("ETag")
-	requests := "GET /kv/watched?wait=1s HTTP/1.1\r\nHost: x\r\nIf-None-Match: " + etag + "\r\n\r\n" +
-		"GET " + protocol.PathMux + " HTTP/1.1\r\nHost: x\r\nUpgrade: " + protocol.Mux + "\r\n\r\n"
-	write := "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"
+	requests := "GET /kv/watched?wait=1s HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: " + etag + "\r\n\r\n" +
+		"GET " + protocol.PathMux + " HTTP/1.1\r\nHost: localhost\r\nUpgrade: " + protocol.Mux + "\r\n\r\n"
+	write := "PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx"
 
 	c := clustertest.Dial(t, node.Addr())
 	_, _ = c.Write(protocol.AppendFrame([]byte(requests), 0, []byte(write)))
