@@ -19,7 +19,12 @@ func overwrite(text string) string {
 	return home + strings.ReplaceAll(text, "\n", clearLine+"\n") + clearBelow
 }
 
+// isTerminal reports whether out is a terminal, or has a File method that returns one.
 func isTerminal(out io.Writer) bool {
+	if wrapper, ok := out.(interface{ File() *os.File }); ok {
+		out = wrapper.File() // if this is nil, Stat fails
+	}
+
 	f, ok := out.(*os.File)
 	if !ok {
 		return false

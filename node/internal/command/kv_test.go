@@ -222,7 +222,18 @@ func testFailedOutput(t *testing.T, c *nodetest.Cluster) {
 		t.Fatal(err)
 	}
 	defer full.Close()
+	testOutputTo(t, c, full, 1)
 
+	r, brokenPipe, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Close()
+	defer brokenPipe.Close()
+	testOutputTo(t, c, brokenPipe, -1) // like any filter, a read is killed by SIGPIPE
+}
+
+func testOutputTo(t *testing.T, c *nodetest.Cluster, stdout *os.File, readStatus int) {
 	for _, step := range []struct {
 		args, input string
 		status      int
@@ -237,21 +248,21 @@ func testFailedOutput(t *testing.T, c *nodetest.Cluster) {
 
 		{"txn", `{"if":[{"key":"full/n","exists":false}],"then":[{"delete":"full/n"}]}`, 3},
 		{"txn", `{"then":[`, 1},
-		{"get full/n", "", 1},
-		{"list full/", "", 1},
+		{"get full/n", "", readStatus},
+		{"list full/", "", readStatus},
 	} {
 		var stderr strings.Builder
 		cmd := exec.CommandContext(t.Context(), os.Args[0], strings.Fields("kv "+step.args)...)
 		cmd.Env = childEnv(c.URL)
-		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(step.input), full, &stderr
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(step.input), stdout, &stderr
 		_ = cmd.Run()
 
 		if code := cmd.ProcessState.ExitCode(); code != step.status {
 			t.Errorf("kv %s: exit status = %d, want %d; stderr: %s", step.args, code, step.status, &stderr)
 		}
 		applied := step.status == 4
-		if got := strings.Contains(stderr.String(), "the write was applied"); got != applied {
-			t.Errorf("kv %s: stderr = %q (should say that the write was applied: %t)", step.args, &stderr, applied)
+		if got := strings.Contains(stderr.String(), "the change was applied"); got != applied {
+			t.Errorf("kv %s: stderr = %q (should say that the change was applied: %t)", step.args, &stderr, applied)
 		}
 	}
 

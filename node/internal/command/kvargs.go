@@ -15,23 +15,24 @@ import (
 
 // A kvVerb describes what one form of the kv command accepts.
 type kvVerb struct {
+	writes                   bool
 	minOperands, maxOperands int
 	flags                    []string // the verb-specific flags that apply
 }
 
 // kvVerbs is keyed by verb. A verb has a second entry if --prefix takes the place of its operand.
 var kvVerbs = map[string]kvVerb{
-	"get":             {1, 1, []string{"etag", "consistency"}},
-	"put":             {1, 2, []string{"ttl", "if-absent", "if-match", "if-locked"}},
-	"add":             {1, 2, []string{"ttl", "if-locked"}},
-	"delete":          {1, 1, []string{"if-match", "if-locked"}},
-	"delete --prefix": {0, 0, []string{"prefix", "all"}},
-	"list":            {0, 1, []string{"json", "consistency"}},
-	"list --prefix":   {0, 0, []string{"prefix", "json", "consistency"}},
-	"watch":           {1, 1, nil},
-	"watch --prefix":  {0, 0, []string{"prefix"}},
-	"txn":             {0, 0, nil},
-	"import":          {0, 1, []string{"prefix", "overwrite"}},
+	"get":             {false, 1, 1, []string{"etag", "consistency"}},
+	"put":             {true, 1, 2, []string{"ttl", "if-absent", "if-match", "if-locked"}},
+	"add":             {true, 1, 2, []string{"ttl", "if-locked"}},
+	"delete":          {true, 1, 1, []string{"if-match", "if-locked"}},
+	"delete --prefix": {true, 0, 0, []string{"prefix", "all"}},
+	"list":            {false, 0, 1, []string{"json", "consistency"}},
+	"list --prefix":   {false, 0, 0, []string{"prefix", "json", "consistency"}},
+	"watch":           {false, 1, 1, nil},
+	"watch --prefix":  {false, 0, 0, []string{"prefix"}},
+	"txn":             {true, 0, 0, nil},
+	"import":          {true, 0, 1, []string{"prefix", "overwrite"}},
 }
 
 var errKVUsage = errors.New("usage: dengine-node kv get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | " +

@@ -195,7 +195,7 @@ func testImportResumes(t *testing.T, c *nodetest.Cluster) {
 	})
 
 	input := jsonKeys("ir/", 1500)
-	startWithInput(t, failing, input, "kv", "import").wantExit(1, importSummary(1000, 0, 0))
+	startWithInput(t, failing, input, "kv", "import").wantExit(4, importSummary(1000, 0, 0))
 	startWithInput(t, c.URL, input, "kv", "import").wantExit(0, importSummary(500, 1000, 0))
 }
 
