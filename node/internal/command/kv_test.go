@@ -306,6 +306,11 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 	if got, want := strings.Join(got, "|"), "||on|w/a\ton|||"; got != want {
 		t.Errorf("lines printed by the running commands = %q, want %q", got, want)
 	}
+
+	start(t, c.URL, "kv", "put", "w/a", "two\nlines\x1b[2J").wantExit(0, "")
+	if got, want := key.line(), `"two\nlines\x1b[2J"`; got != want {
+		t.Errorf("line for a value with special characters = %q, want %q", got, want)
+	}
 }
 
 // A write that is retried at the next address receives the response to the original attempt.
