@@ -57,7 +57,7 @@ var importRules = []importRule{
 		"it is shared by the nodes and the balancer, so it must not depend on either"},
 	{"internal/loadgen", programPackages,
 		"it uses only the HTTP API, so that dengine-up and the failover tests can share it"},
-	{"internal/program/settings", []string{module, raft},
+	{"internal/program/settings", []string{module + "node", module + "lb", module + "launcher", module + "healthcheck", raft},
 		"it is shared by all the programs, so it must not depend on any of them"},
 	{"node/internal", []string{module + "lb", module + "launcher"},
 		"applications embed a node without the balancer or the launcher"},

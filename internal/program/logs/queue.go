@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/program/redact"
 	"go.uber.org/zap"
 )
 
@@ -20,7 +21,7 @@ const (
 )
 
 // Queue writes lines asynchronously, so that a full pipe or a stalled disk never blocks the caller.
-// Its goroutine only runs while there are lines to write.
+// Its goroutine only runs while there are lines to write. It removes any credentials from them.
 type Queue struct {
 	To io.Writer
 	// Log is used to report dropped lines. If it writes to this queue, it must be wrapped with
@@ -57,6 +58,7 @@ func (q *Queue) Write(lines []byte) (int, error) {
 // run drains the queue.
 func (q *Queue) run() {
 	for lines := q.take(); lines != nil; lines = q.take() {
+		lines = redact.Bytes(lines)
 		n, err := q.To.Write(lines)
 		q.drop(lines[n:], err)
 	}
