@@ -59,17 +59,26 @@ func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
 // itemFields lists the fields allowed in an item. Only the key and value are required.
 var itemFields = []string{"key", "key_base64", "value", "value_base64", "etag", "writes", "ttl", "expires"}
 
+// maxObjectBytes limits the input that is read for one object. It leaves room for the largest value that
+// a node can accept, with every byte escaped.
+const maxObjectBytes = 200 << 20
+
 // readJSON builds a new state machine from a JSON backup. Keys without an ETag are assigned a new
 // one. If the backup does not say when it was taken, Info.Time is the current time.
 func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	m := new(kv.Machine)
 	m.BeginNewCluster(uint64(time.Now().UnixMicro())) // avoid reusing revisions
 
-	dec := json.NewDecoder(r)
+	limited := &io.LimitedReader{R: r}
+	dec := json.NewDecoder(limited)
 	header := jsonHeader{Info: Info{Time: time.Now()}}
 	for n := 1; ; n++ {
 		var raw json.RawMessage
+		limited.N = maxObjectBytes
 		err := dec.Decode(&raw)
+		if err != nil && limited.N == 0 {
+			err = fmt.Errorf("it is larger than the limit of %d MiB", maxObjectBytes>>20)
+		}
 		if errors.Is(err, io.EOF) {
 			break
 		}
