@@ -71,6 +71,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	resumed := dir.HasRun()
 
 	options.Dir = dir.Path
+	options.Formed = cfg.resumesCluster(dir)
 	options.ControlSocket = socket.Address()
 	p, added, err := prepare(ctx, cfg, options, dir, log)
 	if err != nil {

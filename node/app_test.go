@@ -118,7 +118,7 @@ func TestCLIReachesNodeThroughUnixSockets(t *testing.T) {
 	}
 	var nodes []*node.Node
 	for _, m := range members {
-		n, err := node.Open(node.Config{ID: m.ID, DataDir: filepath.Join(root, m.ID), InitialCluster: members, Tokens: tokens}, nil)
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: filepath.Join(root, m.ID), InitialCluster: members, InitialClusterState: "new", Tokens: tokens}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

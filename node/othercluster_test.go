@@ -23,7 +23,7 @@ func openCluster(t *testing.T, size int, name string) []node.Member {
 	}
 
 	for _, m := range members {
-		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, KVAPI: true}, func(n *node.Node) {
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, InitialClusterState: "new", KVAPI: true}, func(n *node.Node) {
 			if name != "" {
 				n.Handle("/name", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					fmt.Fprint(w, name, r.Header.Get("Dengine-Cluster"))

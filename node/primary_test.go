@@ -24,7 +24,7 @@ func TestCatchAllRouteDoesNotHideNodesFromBalancer(t *testing.T) {
 		fmt.Fprint(w, `{"id":"x","role":"leader","primary":true,"epoch":"1"}`)
 	})
 	for _, m := range members {
-		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, KVAPI: true},
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, InitialClusterState: "new", KVAPI: true},
 			func(n *node.Node) { n.Handle("/", forged) })
 		if err != nil {
 			t.Fatal(err)

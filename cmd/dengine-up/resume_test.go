@@ -218,3 +218,17 @@ func TestPlainHAProxyIsNotStartedBeforeElection(t *testing.T) {
 	s.expect(1, start, "lb exited .*while starting")
 	s.run(0, "test -s data/logs/lb.log")
 }
+
+func TestEmptiedClusterIsNotReplacedByNewOne(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.up("--lb none --data-dir data")
+	s.run(0, "dengine-node kv --at data/n1 put colour blue")
+	s.run(0, "dengine-up down && mkdir aside && mv data/n1 data/n2 data/n3 aside")
+
+	s.expect(1, startKept+" --lb none", "have all lost their data")
+
+	s.run(0, "rm -r data/n1 data/n2 data/n3 && mv aside/* data")
+	s.expect(0, startKept+" --lb none", "3 nodes are ready")
+	s.expect(0, "dengine-node kv --at data/n1 get colour", "blue")
+}

@@ -1,5 +1,6 @@
 # Three nodes and two balancers, which clients in the namespace reach at http://dengine:8080.
 # Point both "image:" lines at your image, then apply this file with "kubectl apply --filename".
+# The first time, create the cluster with "kubectl exec dengine-0 -- dengine-node init".
 # docs/operating/kubernetes.md covers scaling, backups, TLS and running your own application.
 
 # Settings for nodes (DENGINE_…) and balancers (DENGINE_LB_…). Pods read them at startup.

@@ -14,14 +14,13 @@ import (
 func runChecklist(doc *document) {
 	doc.t.Helper()
 	tests := map[string]func(*hosts, []check){ // keyed by a string that identifies the console block
-		"initial_cluster_state": testInitialClusterStateCheck,
-		"grep quota":            testQuotaCheck,
-		"num_connects":          testFirewallChecks,
-		"evil.example":          testAllowedHostsCheck,
-		"no-such-key":           testTokenChecks,
-		"backup-check":          testBackupChecks,
-		`"state":"up"`:          testBackendsCheck,
-		"drill.log":             testDrill,
+		"grep quota":   testQuotaCheck,
+		"num_connects": testFirewallChecks,
+		"evil.example": testAllowedHostsCheck,
+		"no-such-key":  testTokenChecks,
+		"backup-check": testBackupChecks,
+		`"state":"up"`: testBackendsCheck,
+		"drill.log":    testDrill,
 	}
 
 	for _, block := range codeBlockRE.FindAllStringSubmatch(readRepoFile(doc.t, "docs/operating/checklist.md"), -1) {
@@ -97,15 +96,6 @@ func (h *hosts) disableSetting(host, name string) (restore func()) {
 	h.t.Helper()
 	h.run(host, "sed -i 's/^"+name+"/#&/' /etc/dengine/*.toml")
 	return func() { h.run(host, "sed -i 's/^#"+name+"/"+name+"/' /etc/dengine/*.toml") }
-}
-
-func testInitialClusterStateCheck(h *hosts, checks []check) {
-	c := checks[0]
-	restore := h.disableSetting(c.host, "initial_cluster_state")
-	c.mustFail("the setting is missing", `initial_cluster_state = ""`)
-
-	restore()
-	c.mustPass()
 }
 
 func testQuotaCheck(h *hosts, checks []check) {

@@ -31,8 +31,8 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	}
 
 	nodes := make(map[string]*harness.Process)
-	start := func(name string, env ...string) {
-		nodes[name] = h.all[name].Run(t, "root", []string{"dengine-node", "--cluster", "d-{0..2}.nodes"}, env...)
+	start := func(name string) {
+		nodes[name] = h.all[name].Run(t, "root", []string{"dengine-node", "--cluster", "d-{0..2}.nodes"})
 	}
 	waitForOutput := func(name, command, want string) {
 		t.Helper()
@@ -44,12 +44,17 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 		})
 	}
 
-	for name := range addrs {
-		start(name)
-	}
+	start("d-0")
+	start("d-1")
+	waitForOutput("d-1", "init", "waiting for d-2")
+	start("other")
+	start("d-3")
+	waitForOutput("d-0", "members", `create it with "dengine-node init"`)
+	h.run("other", "dengine-node init")
 	waitForOutput("d-3", "doctor", "4 of 4 serving")
 	h.run("d-3", "dengine-node kv put colour blue")
 	h.run("d-0", "dengine-node backup >backup")
+	waitForOutput("d-1", "init", "already belongs to cluster")
 	waitForOutput("d-0", "restore <backup", "never overwrites data")
 	nodes["d-3"].Stop()
 	waitForOutput("d-0", "doctor", "dengine-node remove d-3")
@@ -60,9 +65,11 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	}
 	for name := range addrs {
 		h.run(name, "rm -r /var/lib/dengine")
-		start(name, "DENGINE_INITIAL_CLUSTER_STATE=existing")
+		start(name)
 	}
 	waitForOutput("d-0", "members", "run restore on d-0")
+	waitForOutput("d-1", "doctor", "Check that the data")
+	h.run("d-0", "! dengine-node backup --out backup && ! dengine-node backup --stale --out backup")
 	h.run("d-0", "dengine-node restore <backup")
 	waitForOutput("other", "kv get colour", "blue")
 }
@@ -81,7 +88,8 @@ func TestDoctorReportsOnlyOutdatedListsAfterGrowing(t *testing.T) {
 	doc.runConsoleBlock(`
 n1$ systemctl start --no-block dengine-node
 n2$ systemctl start --no-block dengine-node
-n3$ systemctl start dengine-node
+n3$ systemctl start --no-block dengine-node
+n3$ dengine-node init
 n4$ systemctl start dengine-node
 n1$ dengine-node doctor
 members   4 of 4 serving

@@ -80,6 +80,7 @@ func installGoService(t *testing.T) *document {
 		}
 		doc.hosts.run(name, "set -e\n"+setup[1])
 	}
+	doc.hosts.run("n1", "dengine-node init")
 
 	for _, name := range nodes {
 		doc.hosts.waitForUnit(name, "signup")

@@ -253,6 +253,7 @@ func (p *Process) Command(name string, flags ...string) (string, error) {
 func (p *Process) Configure(name string, members ...Addresses) {
 	args := []string{
 		"--id", name, "--data-dir", p.Dir, "--http-listen", p.HTTP, "--health-listen", p.Health, "--raft-listen", p.Raft,
+		"--initial-cluster-state", "new",
 	}
 	for _, a := range members {
 		args = append(args, "--initial-cluster", fmt.Sprintf("id=%s,raft=%s,http=%s,health=%s", a.Name, a.Raft, a.HTTP, a.Health))

@@ -50,6 +50,10 @@ func install(p *harness.Program, o options, secure bool) *cluster {
 	}
 
 	c.kubectlWithInput(customizeManifest(string(text), o.image, secure), "apply", "--filename", "-")
+	c.waitFor("init to succeed", func() error {
+		_, err := c.nodeCommand("", "init")
+		return err
+	})
 	c.waitUntilReady()
 	return c
 }

@@ -102,7 +102,6 @@ func restore(c *cluster) {
 	c.must(kv("put", "colour", "later"))
 
 	start := time.Now()
-	c.kubectl("patch", "configmap/dengine", "--patch", `{"data": {"DENGINE_INITIAL_CLUSTER_STATE": "existing"}}`)
 	c.kubectl("delete", "pvc,pods", "--selector", "app=dengine")
 	c.waitFor("the new pod dengine-0", func() error {
 		_, err := c.nodeCommand("", "members")

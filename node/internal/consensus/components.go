@@ -169,6 +169,7 @@ func (c *components) wireCallbacks() {
 		CheckLeaderReachable: c.reads.CheckLeaderReachable,
 		CheckFitness:         c.checkFitness,
 		SlowestWrite:         c.store.Disk.SlowestInTerm,
+		LastStored:           c.store.LastIndex,
 		Transferring:         c.transport.IsTransferring,
 		ElectionRequestedAt:  c.elections.PolledAt,
 		IncomingSnapshot:     c.transport.IncomingSnapshot.Load,

@@ -34,10 +34,8 @@ func (g *Group) AwaitReadIndex(ctx context.Context) error {
 	if c == nil {
 		return g.startingError()
 	}
-	if err := c.reads.AwaitReadIndex(ctx); err != nil {
-		return cmp.Or(g.role.OutOfService(), err) // the node may have gone out of service while we waited
-	}
-	return nil
+	err := c.reads.AwaitReadIndex(ctx)
+	return cmp.Or(g.role.OutOfService(), err) // the node may have gone out of service while we waited
 }
 
 // AwaitApplied waits until the entry at index has been applied to State. It makes no guarantees

@@ -32,7 +32,7 @@ type Condition int
 
 const (
 	// InService requires that Raft is running, the node has not been removed and its cluster has
-	// not been superseded. Otherwise, Check returns ErrStarting or ErrOutOfService.
+	// no successor or rival. Otherwise, Check returns ErrStarting or ErrOutOfService.
 	InService Condition = iota
 
 	// CaughtUp is like InService but also requires that the node has caught up with a leader since

@@ -12,11 +12,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node stops if it finds that its data directory is inconsistent with the cluster, either because
-// the directory is an older copy or because its log conflicts with the leader's. By the time a
-// service manager restarts the node, the evidence may be gone: the member that saw the newer copy
-// may be down, and raft forgets which entries are committed. We therefore record the rejection in
-// the directory and check for it on every start.
+// A node stops if it finds that its data directory is inconsistent with the cluster: the directory
+// is an older copy, its log conflicts with the leader's, or it holds a successor to a cluster that
+// has resumed. By the time a service manager restarts the node, the evidence may be gone: the other
+// members may be down, and raft forgets which entries are committed. We therefore record the
+// rejection in the directory and check for it on every start.
+
+var errPredecessorResumed = errors.New("the cluster that this restore or recovery was meant to replace has resumed")
 
 // rejectionFile stores the rejection in the data directory. An operator can delete it to let the
 // node start again.
@@ -25,20 +27,22 @@ const rejectionFile = "refused.json"
 // A rejection records why a member must not participate in its cluster.
 type rejection struct {
 	Member      string `json:"member"`
-	Incarnation string `json:"run"`        // identifies the run that was rejected
-	OlderCopy   bool   `json:"older_copy"` // if false, the log conflicts with a leader's
-	Proof       string `json:"proof"`      // shown to the operator
+	Incarnation string `json:"run"`               // identifies the run that was rejected
+	OlderCopy   bool   `json:"older_copy"`        // if neither this nor Yielded is set, the log conflicts with a leader's
+	Yielded     bool   `json:"yielded,omitempty"` // see yieldToPredecessor
+	Proof       string `json:"proof"`             // shown to the operator
 }
 
 // rejectDataDir stops the node and records the cause for future starts. cause must wrap
-// peer.ErrOlderCopy or transport.ErrConflict. The node is stopped first in case the disk is slow,
-// but Close waits for the record to be written.
+// peer.ErrOlderCopy, transport.ErrConflict or errPredecessorResumed. The node is stopped first in case
+// the disk is slow, but Close waits for the record to be written.
 func (g *Group) rejectDataDir(cause error) {
 	g.rejectOnce.Do(func() {
 		r := rejection{
 			Member:      g.dir.Identity().ID,
 			Incarnation: g.port.Incarnation,
 			OlderCopy:   errors.Is(cause, peer.ErrOlderCopy),
+			Yielded:     errors.Is(cause, errPredecessorResumed),
 		}
 		r.Proof = strings.TrimPrefix(cause.Error(), r.sentinel().Error()+": ")
 
@@ -75,8 +79,11 @@ func (g *Group) checkRejection() error {
 
 // sentinel returns the sentinel error for this kind of rejection.
 func (r rejection) sentinel() error {
-	if r.OlderCopy {
+	switch {
+	case r.OlderCopy:
 		return peer.ErrOlderCopy
+	case r.Yielded:
+		return errPredecessorResumed
 	}
 	return transport.ErrConflict
 }
@@ -92,6 +99,11 @@ func (r rejection) explain(dir string) error {
 	if r.OlderCopy {
 		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +
 			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.DataLossAdvice
+	}
+	if r.Yielded {
+		advice = "That cluster may have acknowledged writes that this directory is missing. " +
+			"To keep them, make sure that it is running and has a leader, then move this data aside and start the node empty. " +
+			"Only if you want to discard them, stop that cluster's nodes, move their data aside, delete " + rejectionFile + " and start this node"
 	}
 
 	return fmt.Errorf("data directory %s: %w: %s. This is recorded in %s and applies to every later start. %s",

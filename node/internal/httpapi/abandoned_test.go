@@ -28,6 +28,7 @@ func TestLeaderlessNodeDropsWriteWhenClientDisconnects(t *testing.T) {
 		cfg.DataDir = t.TempDir()
 		cfg.RaftListen = m.Raft
 		cfg.InitialCluster = members
+		cfg.InitialClusterState = consensus.StateNew
 		cfg.WriteTimeout = 2 * harness.WaitTimeout
 		s, err := server.Open(cfg, server.Config{Listen: "127.0.0.1:0", Connections: 10}, nil)
 		if err != nil {

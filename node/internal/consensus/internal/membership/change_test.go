@@ -189,7 +189,7 @@ func TestEmptyNodeDecidesToBootstrapJoinOrWait(t *testing.T) {
 				responses[a.Self.Name] = a
 			}
 
-			step, reason := membership.FirstStep(empty(tc.self), responses, true)
+			step, reason := membership.FirstStep(empty(tc.self), responses, membership.Create)
 
 			if step != tc.want {
 				t.Errorf("empty node's startup action = %d, want %d", step, tc.want)
@@ -200,7 +200,7 @@ func TestEmptyNodeDecidesToBootstrapJoinOrWait(t *testing.T) {
 		})
 	}
 
-	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Bootstrap {
+	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, membership.Create); step != membership.Bootstrap {
 		t.Errorf("single-node cluster: startup action = %d (reason: %q), want Bootstrap", step, reason)
 	}
 }

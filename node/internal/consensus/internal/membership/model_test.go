@@ -33,7 +33,7 @@ func allRules() rules {
 	return rules{
 		checkHello: membership.CheckHello,
 		firstStep: func(self membership.Directory, responses map[string]membership.Directory) (membership.Step, string) {
-			return membership.FirstStep(self, responses, true)
+			return membership.FirstStep(self, responses, membership.Create)
 		},
 		next: membership.Next, withhold: membership.Withhold,
 	}

@@ -31,12 +31,23 @@ type DiscoveryResponse struct {
 	Names       []string          `json:"names"`             // member names from the node's settings
 	Refused     string            `json:"refused,omitempty"` // human-readable reason for not admitting the caller
 	IsLeader    bool              `json:"leads,omitempty"`
-	LeaderAddr  string            `json:"leader,omitempty"`     // leader's Raft address, if Join was sent to a non-leader
+	LeaderAddr  string            `json:"leader,omitempty"`     // leader's Raft address, if it is another node
 	Format      uint64            `json:"format"`               // newest state format that the node can read
 	Proof       string            `json:"proof,omitempty"`      // see KnowsKey
 	TokenHash   string            `json:"token_hash,omitempty"` // hash of the node's process token for the caller
 	Members     map[string]string `json:"members,omitempty"`    // member names from the node's log, by ID
 	Applied     uint64            `json:"applied,omitempty"`    // the node's last applied index
+
+	// Origin and Generation describe the node's cluster; see datadir.Identity. Origin is only set if
+	// the cluster has predecessors.
+	Origin      string   `json:"origin,omitempty"`
+	Generation  uint64   `json:"generation,omitempty"`
+	Superseded  bool     `json:"superseded,omitempty"`   // the node is fenced
+	LedAt       uint64   `json:"led_at,omitempty"`       // see membership.Neighbour
+	MemberAddrs []string `json:"member_addrs,omitempty"` // Raft addresses of Members
+
+	JoinOnly      bool `json:"join_only,omitempty"` // see membership.Directory
+	InitRequested bool `json:"init,omitempty"`      // see membership.Directory
 
 	nonce string // copied from the request
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
@@ -28,6 +29,7 @@ type Joiner struct {
 	mu           sync.Mutex    // held while changing which cluster the directory belongs to
 	bootstrapped bool          // whether this process bootstrapped the cluster
 	admitted     chan struct{} // signalled when a member connects to us using our member id
+	initRequests atomic.Int32  // number of standing requests; see RequestBootstrap
 }
 
 // JoinerConfig configures a Joiner. Package consensus supplies the callbacks.
@@ -36,11 +38,14 @@ type JoinerConfig struct {
 	Local         membership.Server       // this node's entry in the configuration
 	ListedNodes   []membership.Attributes // all nodes in the settings, including this one
 	InitialCount  int                     // ListedNodes[:InitialCount] bootstrap the cluster; the rest join later
-	MayBootstrap  bool                    // if false, an empty directory can only join an existing cluster
+	Intent        membership.Intent       // what to do if all the listed nodes are empty
+	JoinOnly      bool                    // see membership.Directory
 	Incarnation   string                  // random id that changes on every restart
 	Ctx           context.Context         // cancelled when the node stops
 	Timeout       time.Duration           // applies to each step of a discovery request
 	SetWaitReason func(string)            // tells operators what this node is waiting for
+	LedAt         func() uint64           // see membership.Neighbour
+	Superseded    func() bool             // reports whether this node is fenced
 	Reconfigurer  func() *Reconfigurer    // returns nil until raft has started
 	Logger        *zap.Logger
 }
@@ -81,6 +86,15 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		Address:     j.Local.Address(),
 		Names:       j.initialNames(),
 		Format:      kv.ReadableFormat,
+
+		Generation:    own.Generation,
+		Superseded:    j.Superseded(),
+		LedAt:         j.LedAt(),
+		JoinOnly:      j.JoinOnly,
+		InitRequested: j.initRequests.Load() > 0,
+	}
+	if len(own.Predecessors) > 0 {
+		resp.Origin = own.Origin().Cluster
 	}
 
 	if r := j.Reconfigurer(); r != nil {
@@ -88,13 +102,14 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		resp.Members = make(map[string]string)
 		for _, m := range r.Replica.Members() {
 			resp.Members[m.ID] = m.Name
+			resp.MemberAddrs = append(resp.MemberAddrs, m.Raft)
 		}
 
-		if _, isLeader := r.Replica.LeaderTerm(); isLeader && req.Join != "" {
-			resp.IsLeader = true
+		_, resp.IsLeader = r.Replica.LeaderTerm()
+		if resp.IsLeader && req.Join != "" {
 			resp.Refused = r.handleJoinRequest(req.Join)
 		}
-		if id, ok := r.Replica.OtherLeader(); ok && req.Join != "" {
+		if id, ok := r.Replica.OtherLeader(); ok {
 			leader, _ := r.Replica.Members().Find(string(id))
 			resp.LeaderAddr = leader.Raft
 		}
@@ -171,7 +186,7 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 	backoff := 20 * time.Millisecond
 	var logged string
 	for {
-		step, reason, peers := j.firstStep(j.MayBootstrap)
+		step, reason, peers := j.firstStep(j.Intent)
 		switch step {
 		case membership.Bootstrap:
 			return j.bootstrap(peers)
@@ -202,20 +217,33 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 
 // firstStep queries the nodes in the settings, and returns the result of membership.FirstStep along
 // with their responses.
-func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, reason string, peers map[string]peer.DiscoveryResponse) {
+func (j *Joiner) firstStep(intent membership.Intent) (step membership.Step, reason string, peers map[string]peer.DiscoveryResponse) {
 	peers = j.discover("")
-	others := make(map[string]membership.Directory)
-	for name, resp := range peers {
-		others[name] = membership.Directory{
-			Self:           membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: name},
-			Empty:          resp.Cluster == "",
-			InitialMembers: resp.Names,
-		}
-	}
-
-	own := membership.Directory{Self: j.Self(), Empty: true, InitialMembers: j.initialNames()}
-	step, reason = membership.FirstStep(own, others, mayBootstrap)
+	step, reason = membership.FirstStep(j.directory(), directories(peers), intent)
 	return step, reason, peers
+}
+
+// directory describes this node's data directory as the others see it.
+func (j *Joiner) directory() membership.Directory {
+	return toDirectory(j.Receive(peer.DiscoveryRequest{}))
+}
+
+func directories(peers map[string]peer.DiscoveryResponse) map[string]membership.Directory {
+	out := make(map[string]membership.Directory)
+	for name, resp := range peers {
+		out[name] = toDirectory(resp)
+	}
+	return out
+}
+
+func toDirectory(resp peer.DiscoveryResponse) membership.Directory {
+	return membership.Directory{
+		Self:           membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: resp.Name},
+		Empty:          resp.Cluster == "",
+		InitialMembers: resp.Names,
+		JoinOnly:       resp.JoinOnly,
+		InitRequested:  resp.InitRequested,
+	}
 }
 
 // discover sends a discovery request to every other node in the settings and returns the responses

@@ -46,7 +46,7 @@ func (j *Joiner) Restore(file string, asCopy bool) error {
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()
 	for {
-		step, reason, _ := j.firstStep(true)
+		step, reason, _ := j.firstStep(membership.Restore)
 		switch {
 		case step == membership.Bootstrap:
 			return j.bootstrapFromBackup(file, asCopy)

@@ -14,12 +14,14 @@ type Cause int
 const (
 	Removed    Cause = iota // the node is no longer a member of its cluster
 	Superseded              // the node's cluster has been replaced by a successor
+	Rival                   // another cluster is running on the listed nodes
 )
 
 // causeErrors maps each Cause to the error returned to clients.
 var causeErrors = [...]error{
 	Removed:    fmt.Errorf("%w: it was removed from the cluster", outcome.ErrOutOfService),
 	Superseded: fmt.Errorf("%w: its cluster has been superseded", outcome.ErrOutOfService),
+	Rival:      fmt.Errorf("%w: another cluster is running on the nodes that it lists", outcome.ErrOutOfService),
 }
 
 // SetOutOfService takes the node out of service, so that it rejects all reads and writes and

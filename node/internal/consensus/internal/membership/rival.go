@@ -1,0 +1,81 @@
+package membership
+
+import "slices"
+
+// A Neighbour is what a listed node reports about the cluster that it belongs to.
+type Neighbour struct {
+	Self
+	Origin     string   // see datadir.Identity
+	Generation uint64   // see datadir.Identity
+	Listed     []string // names of the initial members in the node's settings
+	Members    []string // names of the members in the node's log; empty while it is loading
+	Addrs      []string // Raft addresses of those members
+	HasLeader  bool
+	LedAt      uint64 // when the cluster last had a leader as far as the node knows, in Unix microseconds
+	Superseded bool   // the node is fenced
+}
+
+// A Viewpoint describes the node that is judging its neighbours.
+type Viewpoint struct {
+	Neighbour
+	Addr      string   // its Raft address
+	Ancestors []string // the clusters from which its data descends
+}
+
+// isOlder reports whether n belongs to an earlier generation of v's cluster.
+func (v Viewpoint) isOlder(n Neighbour) bool {
+	return slices.Contains(v.Ancestors, n.Cluster) || (n.Cluster != "" && n.Origin == v.Origin && n.Generation < v.Generation)
+}
+
+// fences reports whether n's cluster is a predecessor, which is fenced once it contacts v.
+func (v Viewpoint) fences(n Neighbour) bool {
+	return v.isOlder(n) && (slices.Contains(n.Members, v.Name) || slices.Contains(n.Addrs, v.Addr))
+}
+
+// IsMinority reports whether v's cluster lacks a majority of the initial members. It is false for a
+// node that has not received the member list yet.
+func (v Viewpoint) IsMinority() bool {
+	present := slices.DeleteFunc(slices.Clone(v.Listed), func(name string) bool { return !slices.Contains(v.Members, name) })
+	return len(v.Members) > 0 && len(present) < Majority(len(v.Listed))
+}
+
+// Rivals returns the nodes of other clusters that list v and could be accepting writes too. It
+// ignores predecessors. A cluster in known remains a rival while it has no leader.
+func (v Viewpoint) Rivals(others []Neighbour, known []Neighbour) (rivals []Neighbour) {
+	candidates := slices.DeleteFunc(slices.Clone(others), func(n Neighbour) bool {
+		listsUs := slices.Contains(n.Listed, v.Name) || slices.Contains(n.Members, v.Name)
+		return n.Cluster == "" || n.Cluster == v.Cluster || n.Superseded || v.fences(n) || !listsUs
+	})
+
+	running := make(map[string]int)
+	for _, n := range candidates {
+		running[n.Cluster]++
+	}
+	isLive := make(map[string]bool)
+	for _, n := range known {
+		isLive[n.Cluster] = true
+	}
+	for _, n := range candidates {
+		canElect := len(n.Members) > 0 && running[n.Cluster] >= Majority(len(n.Members))
+		isLive[n.Cluster] = isLive[n.Cluster] || n.HasLeader || canElect
+	}
+
+	return slices.DeleteFunc(candidates, func(n Neighbour) bool { return !isLive[n.Cluster] })
+}
+
+// ResumedPredecessor returns a node of a predecessor that has had a leader since v's cluster was
+// restored or recovered, or nil if there is none. certain is false if a node that might be one is
+// still loading its log.
+func (v Viewpoint) ResumedPredecessor(others []Neighbour) (resumed *Neighbour, certain bool) {
+	certain = true
+	for _, n := range others {
+		switch {
+		case n.Superseded:
+		case v.fences(n) && (n.HasLeader || n.LedAt > v.Generation):
+			return &n, true
+		case v.isOlder(n) && len(n.Members) == 0:
+			certain = false
+		}
+	}
+	return nil, certain
+}
