@@ -44,7 +44,7 @@ func TestFloodOfIdempotencyKeysLeavesSpaceForSeries(t *testing.T) {
 			wantKeys   int
 			wantSeries int // that client 0 can start afterwards
 		}{
-			"one client":   {func(i int) kv.DedupID { return ordinaryID(0, i) }, 750, 180},
+			"one client": {func(i int) kv.DedupID { return ordinaryID(0, i) }, 750, 180},
 			"many clients": {func(i int) kv.DedupID {
 				if i < 2 {
 					return ordinaryID(0, i)

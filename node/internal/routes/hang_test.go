@@ -104,8 +104,10 @@ func TestWriteOutcomeIsReportedCorrectlyIfApplicationHangs(t *testing.T) {
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before")
 	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: handler")
 	h.expect("504 unknown outcome_unknown", "/wrapped", "X-Hang: after", "Idempotency-Key: a")
-	h.expect("200 1", "/wrapped", "Idempotency-Key: a")
 	h.expect("200 2", "/bare", "X-Hang: OnCommit", "Idempotency-Key: b")
+
+	h.release() // a retry must have the same headers
+	h.expect("200 1", "/wrapped", "X-Hang: after", "Idempotency-Key: a")
 }
 
 // A route rejects new requests while too many are stuck in its middleware. Middleware that resumes
