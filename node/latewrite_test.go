@@ -1,9 +1,12 @@
 package node_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -95,5 +98,107 @@ func TestNodetestShowsDroppedWritesUntilTestEnds(t *testing.T) {
 	harness.Receive(t, "the handler's second run", kept).Put("k", "after the test")
 	if got := strings.Count(log.String(), droppedWrite); got != 1 {
 		t.Errorf("after the test ended, its log has %d dropped writes, want 1, because t.Log would panic", got)
+	}
+}
+
+// A router's recovery middleware hides a panic once the response has started, so a handler that
+// writes after that point could commit only some of its writes.
+func TestWriteAfterResponseHasStartedCommitsNothing(t *testing.T) {
+	t.Parallel()
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /{start}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+			start := r.PathValue("start")
+			tx.Put(start+"/early", "written")
+			switch start {
+			case "body":
+				fmt.Fprint(w, "moved")
+			case "status":
+				w.WriteHeader(http.StatusCreated)
+			case "rejection":
+				w.WriteHeader(http.StatusConflict)
+			case "hints":
+				w.WriteHeader(http.StatusEarlyHints)
+			}
+			tx.Put(start+"/late", "written")
+			fmt.Fprint(w, "done")
+			tx.OnCommit(func() {})
+		})
+	})
+
+	for start, want := range map[string]int{"body": 500, "status": 500, "rejection": 409, "hints": 200, "none": 200} {
+		resp := send(t, "POST", url+"/"+start)
+		wantStatus(t, start, resp, want)
+		if want == 500 {
+			wantBodyContains(t, start, resp, "write first")
+		}
+		for _, key := range []string{start + "/early", start + "/late"} {
+			if got := get(t, n, key) != ""; got != (want == 200) {
+				t.Errorf("%s exists = %v after status %d", key, got, want)
+			}
+		}
+	}
+}
+
+func finishedTx(t *testing.T, n *node.Node) (kept *node.Tx) {
+	t.Helper()
+	if err := n.Update(t.Context(), func(tx *node.Tx) error { kept = tx; return nil }); err != nil {
+		t.Fatal(err)
+	}
+	return kept
+}
+
+func TestWriteToFinishedTxFailsItsRequest(t *testing.T) {
+	t.Parallel()
+	var kept atomic.Pointer[node.Tx]
+	write := func() { kept.Load().Put("k", "lost") }
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /recovering", func(tx *node.Tx, _ http.ResponseWriter, _ *http.Request) {
+			defer func() { _ = recover() }()
+			tx.Put("k", "half")
+			write()
+		})
+		n.HandleTx("POST /goroutine", func(tx *node.Tx, _ http.ResponseWriter, _ *http.Request) {
+			tx.Put("k", "half")
+			var wg sync.WaitGroup
+			wg.Go(write)
+			wg.Wait()
+		})
+		n.Handle("POST /ordinary", http.HandlerFunc(func(http.ResponseWriter, *http.Request) { write() }))
+	})
+	kept.Store(finishedTx(t, n))
+
+	for _, path := range []string{"/recovering", "/goroutine", "/ordinary"} {
+		wantStatus(t, path, send(t, "POST", url+path), 500)
+	}
+
+	err := n.Update(t.Context(), func(tx *node.Tx) error { tx.Put("k", "half"); write(); return nil })
+	if !errors.Is(err, node.ErrInvalid) {
+		t.Errorf("Update returned %v, want %q", err, node.ErrInvalid)
+	}
+	if got := get(t, n, "k"); got != "" {
+		t.Errorf("value = %q, want none", got)
+	}
+}
+
+func TestWriteToFinishedTxDoesNotFailOtherRequests(t *testing.T) {
+	t.Parallel()
+	running, written := make(chan struct{}), make(chan struct{})
+	n, url := startNode(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /", func(*node.Tx, http.ResponseWriter, *http.Request) {
+			close(running)
+			<-written
+		})
+	})
+
+	kept := finishedTx(t, n)
+	go func() {
+		<-running
+		kept.Put("k", "lost")
+		close(written)
+	}()
+	wantStatus(t, "POST", send(t, "POST", url), 200)
+
+	if err := n.Update(t.Context(), put("k", "written")); err != nil {
+		t.Errorf("Update: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/txn"
 )
 
 var (
@@ -14,17 +15,21 @@ var (
 		"this route's handler reported an error after it had started a successful response")
 	errHiddenPanic = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
 		"this route's handler panicked, and its router recovered without reporting an error")
+	errWroteLate = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
+		"this route's handler wrote to its transaction after it had started the response, so nothing was committed; "+
+			"write first, then respond")
 )
 
 // txWriter is the http.ResponseWriter for one run of a transactional handler. It notices failures
 // that the response's status does not show, because their writes must not be committed. It also
 // protects the response from goroutines that outlive the handler.
 type txWriter struct {
-	commits bool // a successful response commits the transaction
+	tx *txn.Tx
 
 	mu       sync.Mutex
 	response *recorder // nil after finish
 	failure  error
+	changes  int // the number of writes to tx when the response started
 }
 
 // Header implements http.ResponseWriter.
@@ -66,12 +71,15 @@ func (w *txWriter) Write(p []byte) (int, error) {
 func (w *txWriter) checkStatus(status int) {
 	started := w.response.status != 0
 	isError := status >= http.StatusBadRequest
+	if !started {
+		w.changes = w.tx.ChangeCount()
+	}
 
 	switch {
 	case started && isError && w.response.status < http.StatusBadRequest:
 		// net/http would ignore this status, but it is how middleware reports a panic or a timeout.
 		w.failure = errFailedLate
-	case !started && !isError && w.commits && isPanicking():
+	case !started && !isError && !w.tx.ReadOnly() && isPanicking():
 		// Compression middleware starts the response in a deferred call. Routers then drop the 500
 		// from their recovery middleware.
 		w.failure = errHiddenPanic
@@ -84,6 +92,13 @@ func (w *txWriter) finish() (*recorder, error) {
 	defer w.mu.Unlock()
 	response := w.response
 	w.response = nil
+
+	// Once the response has started, a router can swallow a panic without a trace. A handler that is
+	// still writing by then could commit half of its writes, so it fails even if it does not panic.
+	startedSuccess := response.status != 0 && response.status < http.StatusBadRequest
+	if w.failure == nil && startedSuccess && len(w.tx.Finish().Changes) > w.changes {
+		return nil, errWroteLate
+	}
 	return response, w.failure
 }
 
