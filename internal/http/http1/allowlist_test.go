@@ -42,3 +42,16 @@ func TestLoopbackHosts(t *testing.T) {
 		}
 	}
 }
+
+func TestHostsMatchWholeNames(t *testing.T) {
+	t.Parallel()
+	hosts := http1.Hosts{"DB.example."}
+	for host, want := range map[string]bool{
+		"db.EXAMPLE:80": true, "db.example.": true, "a.LocalHost.": true, "10.0.0.1:80": true, "[::1]:80": true,
+		"a.db.example": false, "notlocalhost": false, "localhost.example": false, "127.0.0.1.example": false, "1.a.1": false,
+	} {
+		if got := hosts.Check([]byte(host)) == nil; got != want {
+			t.Errorf("%s is allowed = %v, want %v", host, got, want)
+		}
+	}
+}

@@ -63,20 +63,27 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	}
 
 	withoutPort, _ := splitPort(host)
-	name := strings.ToLower(strings.Trim(string(withoutPort), "[]"))
-	name = strings.TrimSuffix(name, ".") // the name may be fully qualified
-	isLocal := name == "localhost" || strings.HasSuffix(name, ".localhost")
-	matches := func(accepted string) bool { return strings.EqualFold(strings.TrimSuffix(accepted, "."), name) }
-	if isLocal || slices.ContainsFunc(h, matches) {
-		return nil
-	}
-	if _, err := netip.ParseAddr(name); err == nil {
+	withoutPort = bytes.TrimSuffix(withoutPort, []byte(".")) // the name may be fully qualified
+	if h.allows(withoutPort) {
 		return nil
 	}
 
+	name := strings.ToLower(string(withoutPort))
 	return protocol.NewProblem(fasthttp.StatusForbidden, "host_not_allowed",
 		"requests for the host "+name+" are not accepted here; "+
 			"use localhost or an IP address, or add the name to allowed-hosts (--allowed-hosts "+name+")")
+}
+
+// allows reports whether name, which has passed isValidHost, is allowed. It runs for every request, so
+// it must not allocate.
+func (h Hosts) allows(name []byte) bool {
+	isIPv6 := bytes.HasPrefix(name, []byte("["))
+	isIPv4 := len(bytes.Trim(name, "0123456789.")) == 0 // browsers never look up such a name in DNS
+	lastLabel := name[bytes.LastIndexByte(name, '.')+1:]
+	if isIPv6 || isIPv4 || bytes.EqualFold(lastLabel, []byte("localhost")) {
+		return true
+	}
+	return slices.ContainsFunc(h, func(allowed string) bool { return EqualFold(name, strings.TrimSuffix(allowed, ".")) })
 }
 
 // splitPort splits a Host header into host and port. The port is empty if there is none.
