@@ -2,10 +2,9 @@ package procgroup
 
 import (
 	"os"
-	"strconv"
-	"strings"
 	"syscall"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -24,43 +23,24 @@ func adoptOrphans() {
 // listProcesses reads the process table from /proc, and reports whether that was possible.
 func listProcesses() ([]Process, bool) {
 	// A /proc that belongs to another PID namespace would make us signal the wrong processes.
-	if self, _ := os.Readlink("/proc/self"); self != strconv.Itoa(os.Getpid()) {
+	if self, err := procfs.Self(); err != nil || self.PID != os.Getpid() {
 		return nil, false
 	}
-	entries, err := os.ReadDir("/proc")
+	procs, err := procfs.AllProcs()
 	if err != nil {
 		return nil, false
 	}
 
 	var all []Process
-	for _, entry := range entries {
-		if pid, err := strconv.Atoi(entry.Name()); err == nil {
-			if p, ok := readProcess(pid); ok {
-				all = append(all, p)
-			}
+	for _, proc := range procs {
+		stat, err := proc.Stat()
+		if err != nil { // the process is gone
+			continue
 		}
+		all = append(all, Process{
+			PID: stat.PID, Name: stat.Comm, parent: stat.PPID, pgid: stat.PGRP, session: stat.Session,
+			zombie: stat.State == "Z" && stat.NumThreads <= 1, // the state is only that of the main thread
+		})
 	}
 	return all, true
-}
-
-// readProcess parses /proc/PID/stat; see proc_pid_stat(5). It returns false if the process is gone.
-func readProcess(pid int) (Process, bool) {
-	data, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	_, stat, _ := strings.Cut(string(data), "(")
-	nameEnd := strings.LastIndexByte(stat, ')') // the name may contain anything
-
-	const state, parent, pgid, session, threads = 0, 1, 2, 3, 17
-	fields := strings.Fields(stat[nameEnd+1:])
-	if nameEnd < 0 || len(fields) <= threads {
-		return Process{}, false
-	}
-	number := func(field int) int {
-		n, _ := strconv.Atoi(fields[field])
-		return n
-	}
-
-	return Process{
-		PID: pid, Name: stat[:nameEnd], parent: number(parent), pgid: number(pgid), session: number(session),
-		zombie: fields[state] == "Z" && number(threads) <= 1, // the state is only that of the main thread
-	}, true
 }
