@@ -149,7 +149,11 @@ func (b *Reader) Finish(err error) error {
 // Reader.WriteJSON.
 func ReadState(r io.Reader) (*kv.Machine, Info, error) {
 	br := bufio.NewReaderSize(r, 256<<10)
-	if first, err := br.Peek(1); err == nil && first[0] == '{' {
+	isJSON, err := detectJSON(br)
+	if err != nil {
+		return nil, Info{}, err
+	}
+	if isJSON {
 		return readJSON(br)
 	}
 

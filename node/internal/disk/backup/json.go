@@ -82,6 +82,9 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		if errors.Is(err, io.EOF) {
 			break
 		}
+		if _, ok := errors.AsType[*json.SyntaxError](err); ok {
+			return nil, Info{}, contentError{fmt.Errorf("object %d is not valid JSON: %w", n, err)}
+		}
 		if err != nil {
 			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
 		}
@@ -95,7 +98,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 
 		if err := putJSON(m, raw, header.Time); err != nil {
-			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
+			return nil, Info{}, contentError{fmt.Errorf("object %d: %w", n, err)}
 		}
 	}
 

@@ -1,0 +1,46 @@
+package backup
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"io"
+	"regexp"
+)
+
+// A contentError describes input that is complete but that we cannot accept. It matches ErrInvalid
+// without repeating its text, which would send the user looking for a truncated file.
+type contentError struct{ error }
+
+func (e contentError) Unwrap() []error { return []error{e.error, ErrInvalid} }
+
+const utf8BOM = "\xef\xbb\xbf"
+
+// arrayStart matches the start of a JSON array, but not a stray log message such as "[info] ...".
+var arrayStart = regexp.MustCompile(`^\[\s*[{"\]]`)
+
+// detectJSON reports whether br contains JSON objects, and skips a byte order mark before them. It
+// returns an error for the kinds of JSON that the user has to convert first.
+func detectJSON(br *bufio.Reader) (bool, error) {
+	start, err := br.Peek(512)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return false, err
+	}
+	text, hasBOM := bytes.CutPrefix(start, []byte(utf8BOM))
+	text = bytes.TrimLeft(text, " \t\r\n")
+
+	switch {
+	case bytes.HasPrefix(text, []byte("\xff\xfe")), bytes.HasPrefix(text, []byte("\xfe\xff")):
+		return false, contentError{errors.New("it is UTF-16 text; convert it with: iconv -f UTF-16 -t UTF-8")}
+	case arrayStart.Match(text):
+		return false, contentError{errors.New(`it is a JSON array; convert it to one JSON object per line, ` +
+			`such as {"key":"a","value":"1"}, with: jq -c '.[]'`)}
+	case !bytes.HasPrefix(text, []byte("{")):
+		return false, nil
+	}
+
+	if hasBOM {
+		_, _ = br.Discard(len(utf8BOM)) // can't fail, since it is buffered
+	}
+	return true, nil
+}
