@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -45,13 +47,18 @@ func readItems(src *os.File, prefix string) (iter.Seq2[client.Item, error], erro
 		return nil, fmt.Errorf("nothing was imported from %s: %w", src.Name(), err)
 	}
 
+	// Only the cluster knows its limit on a value's size. If the largest value goes first, it is
+	// rejected before anything else has been written.
+	keys := keysLargestFirst(state, prefix)
+
 	// A mistyped prefix must not look like a successful recovery.
-	if prefix != "" && isEmpty(state.Items().All(prefix, "")) {
+	if prefix != "" && len(keys) == 0 {
 		return nil, fmt.Errorf("no key in %s starts with %q; check the prefix", src.Name(), prefix)
 	}
 
 	return func(yield func(client.Item, error) bool) {
-		for key, stored := range state.Items().All(prefix, "") {
+		for _, key := range keys {
+			stored, _ := state.Get([]byte(key))
 			item := client.Item{Key: key, Value: string(stored.Value)}
 			if stored.Deadline != 0 {
 				item.Expires = info.Time.Add(time.Duration(stored.Deadline) - time.Duration(state.Now()))
@@ -63,11 +70,18 @@ func readItems(src *os.File, prefix string) (iter.Seq2[client.Item, error], erro
 	}, nil
 }
 
-func isEmpty[K, V any](seq iter.Seq2[K, V]) bool {
-	for range seq {
-		return false
+// keysLargestFirst returns the keys under prefix, in descending order of their values' sizes.
+func keysLargestFirst(state *kv.Machine, prefix string) []string {
+	bySize := make(map[int][]string)
+	for key, stored := range state.Items().All(prefix, "") {
+		bySize[len(stored.Value)] = append(bySize[len(stored.Value)], key)
 	}
-	return true
+
+	var keys []string
+	for _, size := range slices.Backward(slices.Sorted(maps.Keys(bySize))) {
+		keys = append(keys, bySize[size]...)
+	}
+	return keys
 }
 
 // An importer writes items to a cluster and counts the outcomes.
@@ -98,6 +112,14 @@ func (im *importer) write(ctx context.Context, batch []client.Item) error {
 			im.existing += len(exists)
 			im.expired += expired
 			return nil
+		}
+
+		// A key that we would skip anyway must not stop the import by being too large.
+		if isTooLarge(err) && len(batch) == 1 && !im.overwrite {
+			if _, getErr := im.db.Get(ctx, batch[0].Key); getErr == nil {
+				im.existing++
+				return nil
+			}
 		}
 
 		// If some keys exist, try again without them.
