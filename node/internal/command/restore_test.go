@@ -182,7 +182,7 @@ func TestInterruptedRestoreIsNotSentToRunningNode(t *testing.T) {
 	cancel()
 
 	dir := t.TempDir()
-	err = restoreViaNode(ctx, admin.NewClient(dir, nil), dir, src, false, io.Discard)
+	err = restoreViaNode(ctx, admin.NewClient(dir, nil), dir, src, false, io.Discard, io.Discard)
 
 	checkError(t, "interrupted restore", err, "nothing was changed")
 }

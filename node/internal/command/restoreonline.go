@@ -13,12 +13,13 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/files/durable"
+	"github.com/dengine/dengine/internal/program"
 )
 
 // restoreViaNode restores a backup through the running node whose data directory is dir. A backup can be
 // far too large for a request, so it is handed over as a file in that directory. Each request has its
 // own, because the node may still be holding the request of an earlier, interrupted command.
-func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os.File, asCopy bool, out io.Writer) error {
+func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os.File, asCopy bool, out, stderr io.Writer) error {
 	file, err := durable.CreatePartial(filepath.Join(dir, admin.BackupFile), 0o600)
 	if err != nil {
 		return err
@@ -38,11 +39,12 @@ func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os
 	if asCopy {
 		endpoint += "?copy"
 	}
-	var membership healthcheck.Membership
-	if err := node.Do(ctx, http.MethodPost, endpoint, &membership); err != nil {
+	var restored admin.Restored
+	if err := node.Do(ctx, http.MethodPost, endpoint, &restored); err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "new cluster %s, restored at %s: the other nodes will join automatically\n", membership.Cluster, membership.Node)
+	program.PrintWarnings(stderr, restored.Warnings)
+	fmt.Fprintf(out, "new cluster %s, restored at %s: the other nodes will join automatically\n", restored.Cluster, restored.Node)
 
 	// Only the node has parsed the backup, so ask it whether the cluster has a predecessor.
 	var report healthcheck.Report

@@ -94,7 +94,7 @@ func TestInterruptedRestoreDoesNotTakeNextCommandsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer src.Close()
-	_ = restoreViaNode(ctx, admin.NewClient(holder.Listener.Addr().String(), nil), n.dir, src, false, io.Discard)
+	_ = restoreViaNode(ctx, admin.NewClient(holder.Listener.Addr().String(), nil), n.dir, src, false, io.Discard, io.Discard)
 
 	second, file := startStalledRestore(t, n.dir)
 	defer second.Wait()

@@ -17,6 +17,7 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/kv"
 	"go.uber.org/zap"
 )
 
@@ -31,16 +32,16 @@ const restoreTimeout = 45 * time.Second
 
 // Restore bootstraps a cluster from the named file in the data directory. This node starts as the
 // only member, and the others join as usual. If asCopy is set, the new cluster is unrelated to the
-// one that was backed up.
+// one that was backed up. It returns the restored state.
 //
 // Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
 // first initial member, and all initial members must report that they are empty.
-func (j *Joiner) Restore(file string, asCopy bool) error {
+func (j *Joiner) Restore(file string, asCopy bool) (*kv.Machine, error) {
 	if file != admin.BackupFile && !durable.IsPartial(file, admin.BackupFile) {
-		return fmt.Errorf("%q is not a file that the restore command created", file)
+		return nil, fmt.Errorf("%q is not a file that the restore command created", file)
 	}
 	if first := slices.Min(j.initialNames()); first != j.Local.Name {
-		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
+		return nil, fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
 
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
@@ -51,9 +52,9 @@ func (j *Joiner) Restore(file string, asCopy bool) error {
 		case step == membership.Bootstrap:
 			return j.bootstrapFromBackup(file, asCopy)
 		case step == membership.Join:
-			return ErrHasData
+			return nil, ErrHasData
 		case !clock.Sleep(ctx, time.Second):
-			return errors.New(reason)
+			return nil, errors.New(reason)
 		}
 	}
 }
@@ -61,42 +62,42 @@ func (j *Joiner) Restore(file string, asCopy bool) error {
 // bootstrapFromBackup writes the state from the backup, then commits the restore by writing the
 // directory's identity. If we crash in between, the directory still counts as empty; see
 // storage.RemoveInterruptedRestore.
-func (j *Joiner) bootstrapFromBackup(name string, asCopy bool) error {
+func (j *Joiner) bootstrapFromBackup(name string, asCopy bool) (*kv.Machine, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {
-		return ErrHasData
+		return nil, ErrHasData
 	}
 
 	// Open the file only now, so that a command can withdraw its request by removing it.
 	file, err := os.Open(j.Dir.File(name))
 	if errors.Is(err, os.ErrNotExist) && name != admin.BackupFile {
-		return errors.New("this restore was interrupted, or another one has replaced it")
+		return nil, errors.New("this restore was interrupted, or another one has replaced it")
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer file.Close()
 	state, info, err := backup.ReadState(file)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	if err := storage.RemoveInterruptedRestore(j.Dir, hclogzap.New(j.Logger)); err != nil {
-		return err
+		return nil, err
 	}
 	if asCopy {
 		info.Lineage = nil
 	}
 	lineage := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
 	if err := offline.WriteInitialState(j.Dir, state, j.Local.Attributes, j.Logger); err != nil {
-		return fmt.Errorf("write the state: %w", err)
+		return nil, fmt.Errorf("write the state: %w", err)
 	}
 	if err := j.Dir.Update(datadir.SuccessorOf(lineage)); err != nil {
-		return err
+		return nil, err
 	}
 
 	j.Logger.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
 	j.admitted <- struct{}{} // can't block, since no cluster has admitted this node
-	return nil
+	return state, nil
 }
