@@ -32,7 +32,7 @@ func (x *exchange) hasSeq() bool { return x.dedup.seq.IsSet() }
 // no point in numbering a streamed body, which cannot be replayed, or a write to another service,
 // which would ignore the number.
 func (x *exchange) canUseSeq() bool {
-	withdrawing := x.dedup.inDoubt && x.hasSeq() // see recordDecline
+	withdrawing := x.dedup.inDoubt && x.hasSeq() // see retry.Withdraw
 	routeAcceptsSeq := x.isRoute && (!x.dedup.declined || withdrawing) && !x.isUpgrade()
 	acceptsSeq := x.api.IsWrite() || routeAcceptsSeq
 	return !x.isRead && acceptsSeq && x.upload == nil
@@ -46,23 +46,6 @@ func (x *exchange) seqDeclined(result retry.Attempt) bool {
 	}
 	// A transactional route's own response is decided too, but has no error code.
 	return !result.Decided || string(x.buffers.response.ErrorCode) == protocol.CodeNotOnce
-}
-
-// recordDecline prepares to resend a write whose sequence number was declined, and reports whether
-// that is safe.
-//
-// The handler did not run, so the write can normally be resent without a number. If it is in doubt,
-// however, a version of the application in which the route is transactional may have executed it. The
-// next attempt then withdraws the number, which resolves the doubt unless that has really happened.
-func (x *exchange) recordDecline(result retry.Attempt) (canResend bool) {
-	dedup := &x.dedup
-	if dedup.declined && !result.Decided { // the number could not be withdrawn
-		return false
-	}
-
-	dedup.declined = true
-	dedup.inDoubt = dedup.inDoubt && !result.Decided
-	return true
 }
 
 // ensureSeq assigns a sequence number to a write before it is first sent to a backend that

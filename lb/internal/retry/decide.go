@@ -58,6 +58,10 @@ type Attempt struct {
 	// executed, but earlier ones may have been.
 	SessionExpired bool
 
+	// Declined is set if a route rejected the write's sequence number because it cannot deduplicate.
+	// Its handler did not run.
+	Declined bool
+
 	// FailedOver is set if the balancer aborted the attempt early because it did not expect the
 	// backend to respond.
 	FailedOver bool
@@ -92,6 +96,10 @@ type Situation struct {
 	HasSeq         bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
 	IsAppRequest   bool // for another service or a route, rather than the node API
+
+	// DeclinedBefore is set if the attempt was meant to withdraw a sequence number that a route had
+	// declined.
+	DeclinedBefore bool
 
 	// MayCrashNodes is set once a route request has been lost on two nodes. Its handler may have
 	// crashed them, so it must not be sent to a third.
@@ -130,6 +138,8 @@ const (
 	RetryOther                // retry immediately on another backend
 	Hold                      // wait for a backend that can serve the request
 	Replay                    // wait for a backend that deduplicates by sequence number
+	Resend                    // retry immediately without a sequence number
+	Withdraw                  // ask the leader to rule out the sequence number; see protocol.HeaderWithdraw
 	Fail                      // respond with an error from the balancer
 )
 
@@ -141,6 +151,8 @@ const (
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {
+	case a.Declined:
+		return decideDecline(s)
 	case a.Kind == Responded:
 		return decideResponse(s)
 	case a.Kind == ClientGone, s.MayCrashNodes:
@@ -161,6 +173,21 @@ func Decide(s Situation) Verdict {
 		return Fail
 	}
 	return Hold // several backends can fail in a row, so wait for one to recover
+}
+
+// decideDecline decides what to do with a write whose route takes no sequence numbers.
+//
+// The handler did not run, so the write can normally be resent without a number. If it is in doubt,
+// however, a version of the application in which the route is transactional may have executed it.
+// Withdrawing the number resolves the doubt unless that has really happened.
+func decideDecline(s Situation) Verdict {
+	switch {
+	case !s.InDoubt():
+		return Resend
+	case !s.DeclinedBefore:
+		return Withdraw
+	}
+	return Fail
 }
 
 // decideResponse decides whether to forward a response or retry in the hope of a better one.

@@ -9,7 +9,8 @@ import (
 )
 
 var verdictNames = map[Verdict]string{
-	Forward: "Forward", RetrySame: "RetrySame", RetryOther: "RetryOther", Hold: "Hold", Replay: "Replay", Fail: "Fail",
+	Forward: "Forward", RetrySame: "RetrySame", RetryOther: "RetryOther", Hold: "Hold", Replay: "Replay",
+	Resend: "Resend", Withdraw: "Withdraw", Fail: "Fail",
 }
 
 func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
@@ -35,10 +36,12 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 	lostAgain := func(s *Situation) { s.LostAgain = true }
 	withSequence := func(s *Situation) { s.HasSeq = true }
 	inDoubt := func(s *Situation) { s.HasSeq, s.InDoubtBefore = true, true }
+	withdrawing := func(s *Situation) { s.DeclinedBefore = true }
 	decided := func(s *Situation) { s.Attempt.Decided = true }
 
 	broken, timedOut := Attempt{Kind: Broken, Sent: true}, Attempt{Kind: TimedOut, Sent: true}
 	failedOver := Attempt{Kind: TimedOut, Sent: true, FailedOver: true}
+	declined := Attempt{Kind: Responded, Sent: true, Status: 421, Outcome: protocol.NotApplied, Declined: true}
 	expired := Attempt{Kind: Responded, Sent: true, Status: 409, Outcome: protocol.OutcomeUnknown, SessionExpired: true}
 
 	for name, c := range map[string]struct {
@@ -124,6 +127,11 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 		"in doubt, broke":                        {with(Write, broken, inDoubt), Replay},
 		"in doubt, stale before sending":         {with(Write, Attempt{Kind: Broken, Reused: true}, inDoubt), Replay},
 		"in doubt, session expired":              {with(Write, expired, inDoubt, noOther), Fail},
+
+		"declined":                {with(Write, declined, withSequence), Resend},
+		"declined, in doubt":      {with(Write, declined, inDoubt), Withdraw},
+		"declined, withdrawn":     {with(Write, declined, inDoubt, withdrawing, decided), Resend},
+		"declined, not withdrawn": {with(Write, declined, inDoubt, withdrawing), Fail},
 	} {
 		if got := Decide(c.in); got != c.want {
 			t.Errorf("%s: Decide = %s, want %s", name, verdictNames[got], verdictNames[c.want])
@@ -144,6 +152,10 @@ func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 		v := Decide(s)
 		switch v {
 		case Forward, Fail:
+		case Withdraw:
+			if !s.HasSeq {
+				t.Fatalf("withdrew the number of a write that has none: %+v", s)
+			}
 		case Replay:
 			switch {
 			case !s.HasSeq:
@@ -162,7 +174,7 @@ func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 			t.Fatalf("retry decision is %s, which could execute the write twice: %+v", verdictNames[v], s)
 		}
 
-		if (a.Decided || a.Succeeded()) && v != Forward {
+		if (a.Decided || a.Succeeded()) && !a.Declined && v != Forward {
 			t.Fatalf("retry decision is %s, want Forward because the write's outcome is known: %+v", verdictNames[v], s)
 		}
 		if v == Forward && a.temporarilyRejected() && stillInDoubt {
@@ -220,6 +232,16 @@ func forEachSituation(visit func(Situation)) {
 				}
 			}
 		}
+	}
+
+	// Only a numbered write can be declined, and the decision depends on few fields.
+	s = Situation{Class: Write, HasSeq: true, CanResend: true, IsAppRequest: true}
+	*a = Attempt{Kind: Responded, Sent: true, Status: protocol.StatusDeclined, Outcome: protocol.NotApplied, Declined: true}
+	for bits := range 1 << 4 {
+		for i, flag := range []*bool{&a.Decided, &s.InDoubtBefore, &s.DeclinedBefore, &s.HasTime} {
+			*flag = bits>>i&1 == 1
+		}
+		visit(s)
 	}
 }
 
