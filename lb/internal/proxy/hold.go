@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
 // checkInterval is how often a held request checks that its client is still connected.
@@ -145,7 +146,7 @@ func (x *exchange) backoff() time.Duration {
 	}
 
 	limit := maxBackoff
-	if x.attempt.overload != nil || x.attempt.unanswered || errors.Is(x.attempt.err, errLongRunningLimit) {
+	if x.attempt.overload != nil || x.attempt.unanswered || errors.Is(x.attempt.err, upstream.ErrLongRunningLimit) {
 		limit = maxBusyBackoff
 	}
 	return min(time.Millisecond<<x.holding.holds, limit)

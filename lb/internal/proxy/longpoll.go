@@ -8,14 +8,11 @@ import (
 
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
 // A long poll is a node API read that blocks until something changes. It always uses a dedicated
 // connection. If it fails over, the next node waits only for the time that remains.
-
-// pollCheckInterval is how often a long poll is checked. It is fairly long because there can be
-// thousands of them.
-const pollCheckInterval = 400 * time.Millisecond
 
 // errDraining aborts a long poll's attempt so that the retry can ask for an immediate response.
 var errDraining = errors.New("the balancer is draining")
@@ -33,22 +30,22 @@ func parsePollWait(api retry.API, target []byte) time.Duration {
 	return wait
 }
 
-// waitedMillis returns the value of protocol.HeaderWaited for the next attempt of a long poll.
-func (x *exchange) waitedMillis() uint64 {
+// waited returns the value of protocol.HeaderWaited for the next attempt of a long poll.
+func (x *exchange) waited() time.Duration {
 	if x.cutPollShort {
-		return uint64(protocol.MaxWait.Milliseconds())
+		return protocol.MaxWait
 	}
-	return uint64(x.attempt.start.Sub(x.record.Start).Milliseconds())
+	return x.attempt.start.Sub(x.record.Start)
 }
 
 // checkStopping returns errDraining, at most once per request, if the balancer is shutting down
 // during a long poll. While the listener is still open, each poll is first allowed to run for
-// pollCheckInterval. Clients poll again immediately, so they would otherwise spin.
+// upstream.PollCheckInterval. Clients poll again immediately, so they would otherwise spin.
 func (x *exchange) checkStopping(now time.Time) error {
 	if x.pollWait == 0 || x.cutPollShort || !x.proxy.Stopping.Load() {
 		return nil
 	}
-	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {
+	if !x.client.IsClosing() && now.Sub(x.record.Start) < upstream.PollCheckInterval {
 		return nil
 	}
 

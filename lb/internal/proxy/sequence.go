@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/session"
 )
 
@@ -36,16 +35,6 @@ func (x *exchange) canUseSeq() bool {
 	routeAcceptsSeq := x.isRoute && (!x.dedup.declined || withdrawing) && !x.isUpgrade()
 	acceptsSeq := x.api.IsWrite() || routeAcceptsSeq
 	return !x.isRead && acceptsSeq && x.upload == nil
-}
-
-// seqDeclined reports whether a route rejected the write because it cannot deduplicate. Nodes
-// signal this with the same status that they use for a request that does not fit on a mux.
-func (x *exchange) seqDeclined(result retry.Attempt) bool {
-	if !x.isRoute || !x.hasSeq() || result.Kind != retry.Responded || result.Status != protocol.StatusDeclined {
-		return false
-	}
-	// A transactional route's own response is decided too, but has no error code.
-	return !result.Decided || string(x.buffers.response.ErrorCode) == protocol.CodeNotOnce
 }
 
 // ensureSeq assigns a sequence number to a write before it is first sent to a backend that

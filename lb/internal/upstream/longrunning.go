@@ -1,4 +1,4 @@
-package proxy
+package upstream
 
 import (
 	"errors"
@@ -19,55 +19,51 @@ import (
 const longRunningThreshold = time.Second
 
 var (
-	// errLongRunningLimit means that either the known long-running requests as a whole or this
+	// ErrLongRunningLimit means that either the known long-running requests as a whole or this
 	// client's long-running requests have used up their share of a backend's connections.
-	errLongRunningLimit = errors.New("long-running requests are already using too many backend connections")
-	// errEvicted means that a streamed response was aborted to free its backend connection for
+	ErrLongRunningLimit = errors.New("long-running requests are already using too many backend connections")
+	// ErrEvicted means that a streamed response was aborted to free its backend connection for
 	// another client.
-	errEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
+	ErrEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
 		"while another client was waiting for a connection")
 )
-
-// knownLongRunning reports whether we can tell in advance that the request will be long-running, as
-// with streamed uploads, protocol upgrades and long polls.
-func (x *exchange) knownLongRunning() bool { return x.upload != nil || x.isUpgrade() || x.pollWait > 0 }
 
 // admit reports whether the client may use a backend connection now. If it admits a known
 // long-running request, it registers it with the pool. When connections are scarce, even short
 // requests are rejected if the client's long-running requests hold half of the connections.
-func (x *exchange) admit() bool {
-	backend := x.attempt.backend
-	if !backend.Accepts(x.clientAddr) {
+func (t *Trip) admit() bool {
+	backend := t.order.Backend
+	if !backend.Accepts(t.req.ClientAddr) {
 		return false
 	}
-	if !x.knownLongRunning() {
+	if !t.req.IsLongRunning {
 		return true
 	}
 
-	x.attempt.longRunning = backend.Pool.AdmitLongRunning(x.clientAddr)
-	return x.attempt.longRunning
+	t.isLongRunning = backend.Pool.AdmitLongRunning(t.req.ClientAddr)
+	return t.isLongRunning
 }
 
 // trackLongRunning registers an app request as long-running once the attempt has taken
 // longRunningThreshold. Node API requests are exempt because they could all be waiting for a
 // leader.
-func (x *exchange) trackLongRunning(now time.Time) {
-	if !x.attempt.longRunning && x.isAppRequest && now.Sub(x.attempt.start) >= longRunningThreshold {
-		x.attempt.longRunning = true
-		x.attempt.backend.Pool.TrackLongRunning(x.clientAddr)
+func (t *Trip) trackLongRunning(now time.Time) {
+	if !t.isLongRunning && t.req.Target != NodeAPI && now.Sub(t.order.Start) >= longRunningThreshold {
+		t.isLongRunning = true
+		t.order.Backend.Pool.TrackLongRunning(t.req.ClientAddr)
 	}
 }
 
 // untrackLongRunning undoes the registration made by admit or trackLongRunning.
-func (x *exchange) untrackLongRunning() {
+func (t *Trip) untrackLongRunning() {
 	switch {
-	case !x.attempt.longRunning:
-	case x.knownLongRunning():
-		x.attempt.backend.Pool.ReleaseLongRunning(x.clientAddr)
+	case !t.isLongRunning:
+	case t.req.IsLongRunning:
+		t.order.Backend.Pool.ReleaseLongRunning(t.req.ClientAddr)
 	default:
-		x.attempt.backend.Pool.UntrackLongRunning(x.clientAddr)
+		t.order.Backend.Pool.UntrackLongRunning(t.req.ClientAddr)
 	}
-	x.attempt.longRunning = false
+	t.isLongRunning = false
 }
 
 // watchEviction registers a streamed response as long-running once the attempt has taken
@@ -75,15 +71,15 @@ func (x *exchange) untrackLongRunning() {
 // pool.Pool.TryEvict), which closes both the client and backend connections.
 //
 // The caller must call stop when the response is done. stop reports whether it was evicted.
-func (x *exchange) watchEviction() (stop func() bool) {
-	conns := x.attempt.backend.Pool
-	conn := x.attempt.conn
+func (t *Trip) watchEviction() (stop func() bool) {
+	conns := t.order.Backend.Pool
+	conn := t.conn
 	done := make(chan struct{})
 	evicted := false
 
-	timer := time.AfterFunc(longRunningThreshold-time.Since(x.attempt.start), func() {
-		conns.TrackLongRunning(x.clientAddr)
-		for !conns.TryEvict(x.clientAddr) {
+	timer := time.AfterFunc(longRunningThreshold-time.Since(t.order.Start), func() {
+		conns.TrackLongRunning(t.req.ClientAddr)
+		for !conns.TryEvict(t.req.ClientAddr) {
 			select {
 			case <-done:
 				return
@@ -92,7 +88,7 @@ func (x *exchange) watchEviction() (stop func() bool) {
 		}
 
 		evicted = true
-		x.client.Conn().CloseSoon()
+		t.req.Client.Conn().CloseSoon()
 		_ = conn.Close()
 		<-done
 	})
@@ -102,7 +98,7 @@ func (x *exchange) watchEviction() (stop func() bool) {
 			// The callback has started. Once it receives from done, evicted is safe to read.
 			done <- struct{}{}
 			if !evicted { // otherwise TryEvict has already unregistered the request
-				conns.UntrackLongRunning(x.clientAddr)
+				conns.UntrackLongRunning(t.req.ClientAddr)
 			}
 		}
 		return evicted

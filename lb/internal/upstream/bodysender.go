@@ -1,4 +1,4 @@
-package proxy
+package upstream
 
 import (
 	"bytes"
@@ -14,7 +14,7 @@ import (
 )
 
 // A backend can respond before it has finished reading the request, or without reading it at all.
-// Large request bodies are therefore sent from a separate goroutine while the exchange reads the
+// Large request bodies are therefore sent from a separate goroutine while the trip reads the
 // response.
 
 type copyBuffer [httpmsg.MaxSmallResponse]byte
@@ -34,15 +34,15 @@ type bodySender struct {
 }
 
 // startSender starts sending the body in the background. The headers must already have been sent.
-func (x *exchange) startSender(conn *pool.Conn) {
-	s := &bodySender{conn: conn, timeout: x.timeout(), done: make(chan struct{})}
-	x.attempt.sender = s
-	x.attempt.awaitingSender = true
+func (t *Trip) startSender(conn *pool.Conn) {
+	s := &bodySender{conn: conn, timeout: t.req.Timeout, done: make(chan struct{})}
+	t.sender = s
+	t.phase = sending
 
-	if x.upload == nil {
-		go s.run(bytes.NewReader(x.client.Body), false)
+	if t.req.Upload == nil {
+		go s.run(bytes.NewReader(t.req.Client.Body), false)
 	} else {
-		go s.run(x.upload, x.client.Head.Length == http1.Chunked)
+		go s.run(t.req.Upload, t.req.Client.Head.Length == http1.Chunked)
 	}
 }
 
@@ -69,7 +69,7 @@ func (s *bodySender) run(body io.Reader, chunked bool) {
 
 	if truncated {
 		// Half-close, so that the backend stops waiting for the body but can still finish a
-		// response it has started. This must happen after done is closed, so that the exchange sees
+		// response it has started. This must happen after done is closed, so that the trip sees
 		// clientErr before it sees the backend's reaction.
 		_ = s.conn.Conn.CloseWrite() // the connection may already be closed
 	}
@@ -97,35 +97,35 @@ func (s *bodySender) running() bool {
 }
 
 // uploadFailed reports whether reading the request body from the client failed.
-func (x *exchange) uploadFailed() bool {
-	s := x.attempt.sender
+func (t *Trip) uploadFailed() bool {
+	s := t.sender
 	return s != nil && !s.running() && s.clientErr != nil
 }
 
 // checkSender updates the response header deadline once the sender has finished. It reports whether
 // a streamed body is still being uploaded, in which case the backend's timeout has not started yet.
-func (x *exchange) checkSender(now time.Time) (uploading bool, err error) {
-	s := x.attempt.sender
-	if !x.attempt.awaitingSender {
+func (t *Trip) checkSender(now time.Time) (uploading bool, err error) {
+	s := t.sender
+	if t.phase != sending {
 		return false, nil
 	}
 	if s.running() {
-		return x.upload != nil, nil
+		return t.req.Upload != nil, nil
 	}
 
-	x.attempt.awaitingSender = false
+	t.phase = waiting
 	if s.backendErr != nil {
-		x.attempt.deadline = now.Add(earlyResponseTimeout)
-	} else if x.upload != nil {
-		x.attempt.deadline = now.Add(x.timeout())
+		t.deadline = now.Add(earlyResponseTimeout)
+	} else if t.req.Upload != nil {
+		t.deadline = now.Add(t.req.Timeout)
 	}
 	return false, s.clientErr
 }
 
 // idleSinceSent returns how much of the backend's idle time has elapsed since the request was fully
 // sent.
-func (x *exchange) idleSinceSent(now time.Time, idle time.Duration) time.Duration {
-	s := x.attempt.sender
+func (t *Trip) idleSinceSent(now time.Time, idle time.Duration) time.Duration {
+	s := t.sender
 	switch {
 	case s == nil:
 		return idle
@@ -138,50 +138,50 @@ func (x *exchange) idleSinceSent(now time.Time, idle time.Duration) time.Duratio
 // mustFinishBody reports whether the rest of the request body must be sent even after the response
 // is complete. If the backend has accepted the request, the client will assume that all of it is
 // delivered.
-func (x *exchange) mustFinishBody() bool {
-	response := &x.buffers.response
-	return x.attempt.sender.running() && response.Status < fasthttp.StatusMultipleChoices &&
-		response.Length != http1.Unframed && string(x.client.Head.Method) != fasthttp.MethodHead
+func (t *Trip) mustFinishBody() bool {
+	response := &t.response
+	return t.sender.running() && response.Status < fasthttp.StatusMultipleChoices &&
+		response.Length != http1.Unframed && string(t.req.Client.Head.Method) != fasthttp.MethodHead
 }
 
 // finishSender waits for or aborts the sender once the response is complete. If the body was not
 // fully sent, the connection cannot be reused, because the backend would parse the next request as
 // the rest of this one.
-func (x *exchange) finishSender() {
-	s := x.attempt.sender
+func (t *Trip) finishSender() {
+	s := t.sender
 	if s == nil {
 		return
 	}
 
-	if x.mustFinishBody() {
+	if t.mustFinishBody() {
 		<-s.done
 	}
 	if s.running() || s.clientErr != nil || s.backendErr != nil {
-		x.buffers.response.KeepAlive = false
-		x.abortSender()
+		t.response.KeepAlive = false
+		t.abortSender()
 	}
 }
 
 // abortSender stops the sender if it is running, and discards the resulting errors.
-func (x *exchange) abortSender() {
-	s := x.attempt.sender
+func (t *Trip) abortSender() {
+	s := t.sender
 	if !s.running() {
 		return
 	}
 
 	s.conn.AbortWrites()
-	x.client.AbortBody()
+	t.req.Client.AbortBody()
 	<-s.done
 	s.clientErr = nil
 	s.backendErr = nil
 }
 
 // senderError stops the sender and returns its error if it had already failed.
-func (x *exchange) senderError() error {
-	s := x.attempt.sender
+func (t *Trip) senderError() error {
+	s := t.sender
 	if s == nil {
 		return nil
 	}
-	x.abortSender()
+	t.abortSender()
 	return cmp.Or(s.clientErr, s.backendErr)
 }

@@ -1,4 +1,4 @@
-package proxy
+package upstream
 
 import (
 	"errors"
@@ -14,37 +14,36 @@ import (
 )
 
 // tunnel forwards a 101 response and then copies data in both directions until both sides have
-// closed, the tunnel has been idle for BackendTimeout or the backend appears to be dead.
-func (x *exchange) tunnel() {
-	backend := x.attempt.backend
+// closed, the tunnel has been idle for IdleTimeout or the backend appears to be dead.
+func (t *Trip) tunnel(done RelayFunc) {
+	backend := t.order.Backend
 	backend.InFlight.Add(1)
-	x.attempt.conn.Supervisor = tunnelSupervisor{x}
+	t.conn.Supervisor = tunnelSupervisor{t}
 
 	serve := func(client *httpserver.Tunnel) {
-		x.record.Bytes = relay(client, x.attempt.conn, x.settings.BackendTimeout)
+		t.relayed = relay(client, t.conn, t.req.IdleTimeout)
 	}
-	x.client.Tunnel(serve, func() {
+	t.req.Client.Tunnel(serve, func() {
 		backend.InFlight.Add(-1)
-		x.finish()
+		done(t.relayed, nil)
 	})
 }
 
 // A tunnelSupervisor is the pool.Supervisor for a tunnel's backend connection.
-type tunnelSupervisor struct{ x *exchange }
+type tunnelSupervisor struct{ t *Trip }
 
 // NextTimeout implements pool.Supervisor.
 func (s tunnelSupervisor) NextTimeout(idle time.Duration) (time.Duration, error) {
-	settings := s.x.settings
-	remaining := settings.BackendTimeout - idle
+	remaining := s.t.req.IdleTimeout - idle
 	switch {
-	case s.x.streamStranded(idle):
-		return 0, errStranded
+	case s.t.streamStranded(idle):
+		return 0, ErrStranded
 	case remaining <= 0:
 		return 0, os.ErrDeadlineExceeded
 	}
 
 	// There can be thousands of idle tunnels, so check on them rarely.
-	nextCheck := max(settings.StrandedTimeout-idle, settings.StrandedTimeout/4)
+	nextCheck := max(s.t.req.StrandedTimeout-idle, s.t.req.StrandedTimeout/4)
 	return min(remaining, nextCheck), nil
 }
 

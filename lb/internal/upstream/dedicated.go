@@ -1,0 +1,168 @@
+package upstream
+
+import (
+	"cmp"
+	"runtime"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/httpmsg"
+	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/valyala/fasthttp"
+)
+
+// earlyResponseTimeout is how long to wait for a response from a backend that has stopped reading
+// the request.
+const earlyResponseTimeout = 100 * time.Millisecond
+
+// sendDedicated sends the request on a dedicated connection rather than a mux.
+func (t *Trip) sendDedicated() Result {
+	conns := t.order.Backend.Pool
+	connectBy := time.Now().Add(t.order.Backend.Timeouts.Raise(t.order.ConnectTimeout))
+	if t.deadline.Before(connectBy) {
+		connectBy = t.deadline
+	}
+	conn, err := conns.Get(t.env.DialCtx, t.req.ClientAddr, connectBy, t.order.NeedsNewConn)
+	if err != nil {
+		return t.unreachable(err)
+	}
+
+	if !t.req.IsRead && t.req.Client.Conn().CheckClient() != nil {
+		// The client disconnected, perhaps while we were waiting for the connection.
+		conns.Put(conn)
+		return t.failed(ErrClientGone)
+	}
+
+	// Binding the connection ensures that it is closed when the leader changes, so the write cannot
+	// get stuck on a hung former leader.
+	if t.order.Sequence != 0 && !conns.BindToLeader(conn, t.order.Epoch) {
+		conns.Put(conn)
+		return t.unreachable(pool.ErrNewLeader)
+	}
+
+	t.conn = conn
+	if err := t.roundTrip(conn); err != nil {
+		result := t.failed(err)
+		result.Sent = conn.Wrote
+		result.Reused = conn.Used
+		t.Discard()
+		return result
+	}
+
+	response := &t.response
+	complete := t.isBuffered() && response.Status != fasthttp.StatusSwitchingProtocols
+	// Don't block on an unfinished upload here. The client may be waiting to see the response
+	// before it sends the rest.
+	stillUploading := t.req.Upload != nil && t.mustFinishBody()
+
+	if complete && !stillUploading { // release the connection without waiting for the client
+		t.finishSender()
+		t.conn = nil
+		conns.Release(conn, response.KeepAlive)
+	}
+
+	return t.responded()
+}
+
+// writeRequest writes the request to conn. A large or streamed body is sent in the background by a
+// bodySender.
+func (t *Trip) writeRequest(conn *pool.Conn) error {
+	complete := t.serialize()
+	_ = conn.SetWriteDeadline(t.deadline) // Write will report any error
+	_, err := conn.Write(t.wire)
+	if err == nil && !complete {
+		t.startSender(conn)
+	}
+	return err
+}
+
+// roundTrip sends the request and reads the response headers, along with the body unless it has to
+// be streamed.
+func (t *Trip) roundTrip(conn *pool.Conn) error {
+	sendErr := t.writeRequest(conn)
+	if sendErr != nil && !conn.Wrote {
+		return sendErr
+	}
+	if sendErr != nil { // the backend may have responded without reading the whole request
+		t.deadline = time.Now().Add(earlyResponseTimeout)
+	}
+
+	if t.env.Traffic.InFlight.Load() > 1 {
+		runtime.Gosched() // the response often arrives while we yield, saving a system call
+	}
+
+	conn.Supervisor = t // reads on conn now consult t.NextTimeout
+	response := &t.response
+	expectation := httpmsg.Expectation{
+		IsHead:       string(t.req.Client.Head.Method) == fasthttp.MethodHead,
+		AllowUpgrade: t.req.Headers.Upgrade != nil,
+	}
+	err := response.Read(conn.Reader, expectation, t.forwardInterim)
+	t.phase = waiting
+
+	if err == nil {
+		err = t.acceptResponse(conn)
+	}
+	if err != nil || t.uploadFailed() {
+		return cmp.Or(sendErr, t.senderError(), err) // prefer send errors, which happened first
+	}
+
+	if sendErr != nil { // the backend would parse the next request as the rest of this one
+		response.KeepAlive = false
+	}
+	if t.bodyMayBeUnread() { // the backend might parse the body as further requests
+		response.KeepAlive = false
+	}
+	if t.req.Headers.ConnectionAuth { // the next client would inherit the login
+		response.KeepAlive = false
+	}
+
+	return nil
+}
+
+// acceptResponse validates the response headers and buffers the body if possible.
+func (t *Trip) acceptResponse(conn *pool.Conn) error {
+	if err := t.checkSequence(); err != nil {
+		return err
+	}
+	return t.bufferResponse(conn)
+}
+
+// bodyMayBeUnread reports whether the backend may have answered an app request without reading its
+// body. That is possible if the body is still being sent, or if the backend is another service and
+// the method does not normally have a body (RFC 9110, section 9.3).
+func (t *Trip) bodyMayBeUnread() bool {
+	head := &t.req.Client.Head
+	if t.req.Target == NodeAPI || !head.HasBody() {
+		return false
+	}
+
+	switch string(head.Method) {
+	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodDelete, fasthttp.MethodOptions:
+		if t.req.Target == Service {
+			return true
+		}
+	}
+	return t.sender.running()
+}
+
+// checkSequence verifies that the response matches the write's sequence number, if it has one.
+func (t *Trip) checkSequence() error {
+	if t.order.Sequence == 0 {
+		return nil
+	}
+	return t.response.CheckSequence(t.order.Sequence)
+}
+
+// forwardInterim relays a 1xx response to the client immediately. We don't use fasthttp's
+// EarlyHints because it only sends Link headers. Write errors are ignored, since they will recur on
+// the final response.
+func (t *Trip) forwardInterim() {
+	if t.req.Client.Head.IsHTTP10 || t.req.Client.Head.HasBody() {
+		return
+	}
+
+	var head fasthttp.ResponseHeader
+	head.DisableNormalizing()
+	t.response.CopyTo(&head, httpmsg.Overrides{})
+	_, _ = head.WriteTo(t.req.Client.Conn())
+}
