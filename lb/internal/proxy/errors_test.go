@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/routing"
 )
 
 // A timeout error should say which timeout expired and which setting controls it.
@@ -16,14 +17,20 @@ func TestErrorSaysWhichTimeoutExpired(t *testing.T) {
 	now := time.Now()
 	early := attempt{start: now, deadline: now.Add(5 * s), shortened: true}
 
-	for want, x := range map[string]*exchange{
-		"5m0s (--backend-timeout)":                       {isAppRequest: true, settings: &Settings{BackendTimeout: 300 * s}},
-		"2s (--backend-timeout)":                         {settings: &Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
-		"1m0s (--hold-timeout)":                          {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
-		"30s (the timeout for a node's API":              {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
-		"7s (the request's wait plus --backend-timeout)": {pollWait: 5 * s, settings: &Settings{BackendTimeout: 2 * s}},
-		"5s (half of the remaining --hold-timeout)":      {attempt: early, settings: &Settings{BackendTimeout: 300 * s}},
+	for want, tt := range map[string]struct {
+		target   string
+		settings Settings
+		attempt  attempt
+	}{
+		"5m0s (--backend-timeout)":                       {target: "/app", settings: Settings{BackendTimeout: 300 * s}},
+		"2s (--backend-timeout)":                         {target: "/kv/a", settings: Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
+		"1m0s (--hold-timeout)":                          {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
+		"30s (the timeout for a node's API":              {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
+		"7s (the request's wait plus --backend-timeout)": {target: "/kv/a?wait=5s", settings: Settings{BackendTimeout: 2 * s}},
+		"5s (half of the remaining --hold-timeout)":      {target: "/kv/a", attempt: early, settings: Settings{BackendTimeout: 300 * s}},
 	} {
+		p := classify(newHead("GET "+tt.target), &routing.View{IsDengine: true}, &tt.settings)
+		x := &exchange{req: request{plan: p, settings: &tt.settings}, attempt: tt.attempt}
 		x.attempt.err = os.ErrDeadlineExceeded
 		got := x.attemptProblem(retry.Attempt{Kind: retry.TimedOut}).Message
 		if !strings.Contains(got, "within "+want) {

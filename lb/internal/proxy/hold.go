@@ -71,17 +71,17 @@ const (
 // hold blocks until pickBackend returns a backend. This is what hides elections from clients. If
 // the client disconnects in the meantime, hold returns early and the request is not sent.
 func (x *exchange) hold() (*routing.Backend, waitResult) {
-	size := x.client.Head.Size + len(x.client.Body)
-	if !x.proxy.Queue.tryAcquire(x.clientAddr, size, x.settings) {
+	size := x.req.out.Client.Head.Size + len(x.req.out.Client.Body)
+	if !x.proxy.Queue.tryAcquire(x.req.out.ClientAddr, size, x.req.settings) {
 		return nil, waitQueueFull
 	}
-	defer x.proxy.Queue.release(x.clientAddr, size)
+	defer x.proxy.Queue.release(x.req.out.ClientAddr, size)
 
 	start := time.Now()
-	if x.isRead { // time spent in backends does not count towards HoldTimeout
+	if x.req.isRead() { // time spent in backends does not count towards HoldTimeout
 		held := x.record.Held - x.holding.heldEarlier
-		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.settings.HoldTimeout-held))
-		if held > x.settings.HoldTimeout { // used up by connection attempts
+		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.req.settings.HoldTimeout-held))
+		if held > x.req.settings.HoldTimeout { // used up by connection attempts
 			return nil, waitExpired
 		}
 	}
@@ -101,7 +101,7 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 		backend := x.pickBackend(view)
 
 		// The backoff only protects the backend we just tried, so skip it if there is a new leader.
-		leaderChanged := !x.isRead && (backend != x.attempt.backend || x.dedup.epoch != epoch)
+		leaderChanged := !x.req.isRead() && (backend != x.attempt.backend || x.dedup.epoch != epoch)
 		switch {
 		case x.clusterReplaced(backend, view), view.Misconfigured(), view.AllUnprotected():
 			return nil, waitExpired
@@ -155,7 +155,7 @@ func (x *exchange) backoff() time.Duration {
 // checkClient returns waitReady if the client is still connected. Otherwise it counts the request
 // as dropped and returns waitClientGone, and the caller must not send it.
 func (x *exchange) checkClient() waitResult {
-	if x.client.Conn().ClientGone() {
+	if x.req.out.Client.Conn().ClientGone() {
 		x.proxy.Queue.Dropped.Add(1)
 		return waitClientGone
 	}

@@ -1,9 +1,7 @@
 package proxy
 
 import (
-	"bytes"
 	"errors"
-	"net/url"
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
@@ -17,35 +15,22 @@ import (
 // errDraining aborts a long poll's attempt so that the retry can ask for an immediate response.
 var errDraining = errors.New("the balancer is draining")
 
-// parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
-func parsePollWait(api retry.API, target []byte) time.Duration {
-	_, query, _ := bytes.Cut(target, []byte("?"))
-	isRead := api == retry.APIGet || api == retry.APIScan
-	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
-		return 0
-	}
-
-	values, _ := url.ParseQuery(string(query)) // leave validation to the node
-	wait, _ := protocol.ParseWait(values.Get(protocol.ArgWait))
-	return wait
-}
-
 // waited returns the value of protocol.HeaderWaited for the next attempt of a long poll.
 func (x *exchange) waited() time.Duration {
 	if x.cutPollShort {
 		return protocol.MaxWait
 	}
-	return x.attempt.start.Sub(x.record.Start)
+	return x.attempt.start.Sub(x.req.arrived)
 }
 
 // checkStopping returns errDraining, at most once per request, if the balancer is shutting down
 // during a long poll. While the listener is still open, each poll is first allowed to run for
 // upstream.PollCheckInterval. Clients poll again immediately, so they would otherwise spin.
 func (x *exchange) checkStopping(now time.Time) error {
-	if x.pollWait == 0 || x.cutPollShort || !x.proxy.Stopping.Load() {
+	if x.req.pollWait == 0 || x.cutPollShort || !x.proxy.Stopping.Load() {
 		return nil
 	}
-	if !x.client.IsClosing() && now.Sub(x.record.Start) < upstream.PollCheckInterval {
+	if !x.req.out.Client.IsClosing() && now.Sub(x.req.arrived) < upstream.PollCheckInterval {
 		return nil
 	}
 
@@ -58,7 +43,7 @@ func (x *exchange) checkStopping(now time.Time) error {
 // the poll would circulate among nodes that are slow to reject it.
 func (x *exchange) resetPollRetries(result retry.Attempt) {
 	interrupted := result.Kind != retry.Responded || result.Unready
-	if x.pollWait == 0 || !interrupted || time.Since(x.attempt.start) < checkInterval {
+	if x.req.pollWait == 0 || !interrupted || time.Since(x.attempt.start) < checkInterval {
 		return
 	}
 

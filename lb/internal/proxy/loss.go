@@ -5,6 +5,7 @@ import (
 
 	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
 // A request is lost if its connection breaks after it was sent. That usually means that the backend
@@ -23,20 +24,20 @@ type loss struct {
 
 // recordLoss records the last attempt if it lost a read or a route request.
 func (x *exchange) recordLoss(result retry.Attempt) {
-	if result.Kind != retry.Broken || !result.Sent || (!x.isRead && !x.isRoute) {
+	if result.Kind != retry.Broken || !result.Sent || (!x.req.isRead() && x.req.target != upstream.Route) {
 		return
 	}
 
-	over := time.Now().Add(min(crashDuration, x.settings.HoldTimeout))
+	over := time.Now().Add(min(crashDuration, x.req.settings.HoldTimeout))
 	latest := loss{x.attempt.backend, x.dedup.term, over}
 	for _, previous := range x.buffers.losses {
 		// Count crashes rather than attempts, since a dying node can lose the same request on several
 		// connections.
 		sameNode := previous.backend == latest.backend && previous.term == latest.term
 		switch {
-		case !sameNode && x.isRoute:
+		case !sameNode && x.req.target == upstream.Route:
 			x.lostOnTwoNodes = true
-		case sameNode && x.isRead && !x.attempt.start.Before(previous.over):
+		case sameNode && x.req.isRead() && !x.attempt.start.Before(previous.over):
 			x.lostAgain = true
 		}
 	}

@@ -21,10 +21,7 @@ func TestRetriedWriteGoesOnlyToLeaderThatDeduplicates(t *testing.T) {
 	} {
 		leader := routing.Node{Report: healthcheck.Report{Deduplicates: tt.deduplicates}, Backend: new(routing.Backend)}
 		v := &routing.View{Nodes: []routing.Node{leader}}
-		x := exchange{settings: new(Settings)}
-		if tt.canUseSeq {
-			x.api = retry.APIWrite
-		}
+		x := exchange{req: request{plan: plan{class: retry.Write, canNumber: tt.canUseSeq}}}
 		x.dedup.inDoubt = tt.inDoubt
 
 		if got := x.pickBackend(v) != nil; got != tt.wantLeader {

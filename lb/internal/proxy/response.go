@@ -37,7 +37,7 @@ func (x *exchange) reportStreamError(err error) string {
 	case isAnyOf(err, upstream.ErrEvicted, upstream.ErrStranded):
 		cause = err.Error()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		cause = "the backend sent nothing for " + x.settings.BackendTimeout.String() + " (--backend-timeout)"
+		cause = "the backend sent nothing for " + x.req.settings.BackendTimeout.String() + " (--backend-timeout)"
 	default:
 		cause = "the backend" + describeBackendError(err)
 	}

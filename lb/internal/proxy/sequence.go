@@ -1,12 +1,11 @@
 package proxy
 
 import (
-	"bytes"
 	"errors"
 	"time"
 
-	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/session"
+	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
 // errNoSlot means that a write timed out waiting for a sequence number.
@@ -19,7 +18,6 @@ type dedupState struct {
 	enabled       bool             // the write is eligible and the chosen backend deduplicates
 	inDoubt       bool             // may have been executed, and we have no response for seq yet
 	declined      bool             // the route does not accept sequence numbers
-	needsAck      bool             // the cluster may be storing a large response for seq
 	hasRouteShare bool             // counted in Proxy.routeShares
 	term          uint64           // the chosen leader's term
 	epoch         uint64           // View.LeaderEpoch at the time the leader was chosen
@@ -27,15 +25,8 @@ type dedupState struct {
 
 func (x *exchange) hasSeq() bool { return x.dedup.seq.IsSet() }
 
-// canUseSeq reports whether the request is a write that is eligible for a sequence number. There is
-// no point in numbering a streamed body, which cannot be replayed, or a write to another service,
-// which would ignore the number.
-func (x *exchange) canUseSeq() bool {
-	withdrawing := x.dedup.inDoubt && x.hasSeq() // see retry.Withdraw
-	routeAcceptsSeq := x.isRoute && (!x.dedup.declined || withdrawing) && !x.isUpgrade()
-	acceptsSeq := x.api.IsWrite() || routeAcceptsSeq
-	return !x.isRead && acceptsSeq && x.upload == nil
-}
+// canUseSeq reports whether the next attempt at the write can have a sequence number.
+func (x *exchange) canUseSeq() bool { return x.req.canNumber && (!x.dedup.declined || x.dedup.inDoubt) }
 
 // ensureSeq assigns a sequence number to a write before it is first sent to a backend that
 // deduplicates. It may block waiting for a session or a free slot. If it times out waiting for a
@@ -80,7 +71,7 @@ func (x *exchange) ensureSeq() waitResult {
 // acquireSeq assigns a sequence number to the write if a session is open. It waits for a slot until
 // the hold deadline or for ConnectTimeout, whichever is longer.
 func (x *exchange) acquireSeq() waitResult {
-	deadline := time.Now().Add(x.settings.ConnectTimeout)
+	deadline := time.Now().Add(x.req.settings.ConnectTimeout)
 	if deadline.Before(x.holding.holdDeadline) {
 		deadline = x.holding.holdDeadline
 	}
@@ -100,15 +91,7 @@ func (x *exchange) acquireSeq() waitResult {
 	}
 
 	x.dedup.seq = seq
-	x.dedup.needsAck = x.isRoute || x.isLargeTxn()
 	return waited
-}
-
-// isLargeTxn reports whether the request is a transaction whose stored result could use up space
-// that other writes need. Each slot is guaranteed 256 bytes for its result, and a result is smaller
-// than its request.
-func (x *exchange) isLargeTxn() bool {
-	return len(x.client.Body) > 256 && bytes.HasPrefix(x.client.Head.Target, []byte(protocol.PathTxn))
 }
 
 // routeSlots is how many of a session's 1,024 slots are available to route requests. Route handlers
@@ -119,11 +102,11 @@ const routeSlots = 960
 // acquireRouteShare blocks a route request until its client is entitled to another slot. It has to
 // poll because routeShares does not signal releases.
 func (x *exchange) acquireRouteShare(deadline time.Time) waitResult {
-	if !x.isRoute || x.dedup.hasRouteShare {
+	if x.req.target != upstream.Route || x.dedup.hasRouteShare {
 		return waitReady
 	}
 
-	for !x.proxy.routeShares.TryAcquire(x.clientAddr, 1, routeSlots) {
+	for !x.proxy.routeShares.TryAcquire(x.req.out.ClientAddr, 1, routeSlots) {
 		nextTry := earlier(deadline, time.Now().Add(maxBackoff))
 		_, waited := awaitChan[struct{}](x, nil, nextTry)
 		if waited == waitClientGone {
@@ -144,10 +127,10 @@ func (x *exchange) acquireRouteShare(deadline time.Time) waitResult {
 // or the session ends.
 func (x *exchange) releaseSeq() {
 	if x.dedup.hasRouteShare {
-		x.proxy.routeShares.Release(x.clientAddr, 1)
+		x.proxy.routeShares.Release(x.req.out.ClientAddr, 1)
 		x.dedup.hasRouteShare = false
 	}
-	if x.dedup.needsAck {
+	if x.req.needsAck {
 		x.proxy.Sessions.MarkDelivered(x.dedup.seq)
 	}
 

@@ -1,0 +1,127 @@
+package proxy
+
+import (
+	"bytes"
+	"net/url"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/lb/internal/httpmsg"
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/upstream"
+	"github.com/valyala/fasthttp"
+)
+
+// nodeTimeout is the response timeout for the node API. It is raised to HoldTimeout if that is
+// longer, and capped at BackendTimeout. A long poll's wait is added on top.
+const nodeTimeout = 30 * time.Second
+
+// maxKeyReadBody is the size of the largest POST /kv/get that counts as a key read. It is enough
+// for a few keys, or for one of ordinary length.
+const maxKeyReadBody = 256
+
+// maxSmallTxn is the size of the largest transaction whose stored result cannot use up space that other
+// writes need. Each slot is guaranteed this much for its result, and a result is smaller than its
+// request.
+const maxSmallTxn = 256
+
+// A plan says how a request is handled. It does not change between attempts.
+type plan struct {
+	// Set by classify.
+	class    retry.Class
+	api      retry.API
+	target   upstream.Target
+	pollWait time.Duration // how long a long poll may block; zero for other requests
+
+	// timeout is how long to wait for a backend to start responding. For a read, it covers all attempts
+	// and holds combined.
+	timeout     time.Duration
+	holdTimeout time.Duration // how long the request may wait for a backend
+
+	// Set by withBody.
+	isStreamed    bool // the body can be sent only once
+	isLongRunning bool // see upstream.Request.IsLongRunning
+	isKeyRead     bool // a single-key GET, or a small POST /kv/get, which is how our clients read one key
+	canNumber     bool // a write that is eligible for a sequence number
+	canMux        bool // a key read, or a write that can use a mux if it is numbered
+	needsAck      bool // the cluster may store a large response under the write's number
+}
+
+// isRead reports whether the request is safe to retry on any backend. Everything else is a write.
+func (p *plan) isRead() bool { return p.class == retry.Read }
+
+// classify returns the part of the plan that follows from a request's headers.
+func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
+	api := view.MatchAPI(head.Method, head.Target)
+	p := plan{
+		class:       settings.ReadPaths.Classify(head.Method, head.Target, api),
+		api:         api,
+		pollWait:    parsePollWait(api, head.Target),
+		timeout:     settings.BackendTimeout,
+		holdTimeout: settings.HoldTimeout,
+	}
+
+	switch {
+	case api != retry.APINone:
+		p.target = upstream.NodeAPI
+		p.timeout = p.pollWait + min(settings.BackendTimeout, max(nodeTimeout, settings.HoldTimeout))
+	case view.HasRoutes():
+		p.target = upstream.Route
+	default:
+		p.target = upstream.Service
+	}
+
+	// A batch takes no other parameters, so there is no need to parse the query.
+	const failFastBatch = protocol.PathBatch + "?" + protocol.ArgFailFast
+	if api == retry.APIBatch && bytes.HasPrefix(head.Target, []byte(failFastBatch)) {
+		p.holdTimeout = min(settings.HoldTimeout, protocol.FailFastHold)
+	}
+	return p
+}
+
+// A bodyShape describes what follows a request's headers.
+type bodyShape struct {
+	size       int  // bytes buffered
+	isStreamed bool // there is more than that
+	isUpgrade  bool // the client asked to switch protocols
+}
+
+// withBody completes the plan once the body has been buffered.
+func (p plan) withBody(head *http1.Head, body bodyShape) plan {
+	p.isStreamed = body.isStreamed
+	p.isLongRunning = body.isStreamed || body.isUpgrade || p.pollWait > 0
+
+	if p.isRead() {
+		plainGet := string(head.Method) == fasthttp.MethodGet && head.Length == http1.Unframed
+		singleGet := p.api == retry.APIGet && p.pollWait == 0 && plainGet
+		smallGetMany := p.api == retry.APIGetMany && !body.isStreamed && body.size <= maxKeyReadBody
+		p.isKeyRead = singleGet || smallGetMany
+		p.canMux = p.isKeyRead
+		return p
+	}
+
+	// There is no point in numbering a streamed body, which cannot be replayed, or a write to another
+	// service, which would ignore the number.
+	isRoute := p.target == upstream.Route
+	p.canNumber = !body.isStreamed && (p.api.IsWrite() || (isRoute && !body.isUpgrade))
+	p.canMux = p.canNumber && p.api == retry.APIWrite && body.size <= httpmsg.MaxSmallRequest
+
+	isLargeTxn := body.size > maxSmallTxn && bytes.HasPrefix(head.Target, []byte(protocol.PathTxn))
+	p.needsAck = isRoute || isLargeTxn
+	return p
+}
+
+// parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
+func parsePollWait(api retry.API, target []byte) time.Duration {
+	_, query, _ := bytes.Cut(target, []byte("?"))
+	isRead := api == retry.APIGet || api == retry.APIScan
+	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
+		return 0
+	}
+
+	values, _ := url.ParseQuery(string(query)) // leave validation to the node
+	wait, _ := protocol.ParseWait(values.Get(protocol.ArgWait))
+	return wait
+}
