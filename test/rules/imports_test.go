@@ -74,6 +74,8 @@ var importRules = []importRule{
 		"the balancer treats nodes as plain HTTP addresses so that it works with any service"},
 	{"lb/internal/tcpproxy", []string{module + "internal/http/httpserver", module + "lb/internal/proxy"},
 		"it forwards bytes regardless of protocol"},
+	{"lb/internal/upstream", []string{module + "lb/internal/session"},
+		"only the write policy may take or release a sequence number, so that it alone decides what is replayed"},
 	{"test", []string{module + "bench"},
 		"benchmarks reuse the test harness and faults, so shared code belongs in test"},
 	{"test/chaos/history", []string{module, raft, "net", "os"},

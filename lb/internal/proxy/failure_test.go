@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
 // A timeout error should say which timeout expired and which setting controls it.
@@ -15,24 +16,24 @@ func TestErrorSaysWhichTimeoutExpired(t *testing.T) {
 	t.Parallel()
 	const s = time.Second
 	now := time.Now()
-	early := attempt{start: now, deadline: now.Add(5 * s), shortened: true}
+	last := upstream.Result{Start: now, Deadline: now.Add(5 * s), Err: os.ErrDeadlineExceeded}
+	last.Kind = retry.TimedOut
 
 	for want, tt := range map[string]struct {
-		target   string
-		settings Settings
-		attempt  attempt
+		target    string
+		settings  Settings
+		shortened bool
 	}{
 		"5m0s (--backend-timeout)":                       {target: "/app", settings: Settings{BackendTimeout: 300 * s}},
 		"2s (--backend-timeout)":                         {target: "/kv/a", settings: Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
 		"1m0s (--hold-timeout)":                          {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
 		"30s (the timeout for a node's API":              {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
 		"7s (the request's wait plus --backend-timeout)": {target: "/kv/a?wait=5s", settings: Settings{BackendTimeout: 2 * s}},
-		"5s (half of the remaining --hold-timeout)":      {target: "/kv/a", attempt: early, settings: Settings{BackendTimeout: 300 * s}},
+		"5s (half of the remaining --hold-timeout)":      {target: "/kv/a", shortened: true, settings: Settings{BackendTimeout: 300 * s}},
 	} {
 		p := classify(newHead("GET "+tt.target), &routing.View{IsDengine: true}, &tt.settings)
-		x := &exchange{req: request{plan: p, settings: &tt.settings}, attempt: tt.attempt}
-		x.attempt.err = os.ErrDeadlineExceeded
-		got := x.attemptProblem(retry.Attempt{Kind: retry.TimedOut}).Message
+		f := failure{req: &request{plan: p, settings: &tt.settings}, last: last, summary: summary{shortened: tt.shortened}}
+		got := f.attemptProblem().Message
 		if !strings.Contains(got, "within "+want) {
 			t.Errorf("timeout error = %q, want it to contain %q", got, want)
 		}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/upstream"
 )
@@ -48,17 +50,6 @@ func (q *HoldQueue) release(client netip.Addr, size int) {
 	q.Bytes.Release(client, int64(size))
 }
 
-// holdState tracks a request's deadlines and backoff across attempts.
-type holdState struct {
-	readDeadline time.Time // overall deadline for a read, covering all attempts
-	holdDeadline time.Time // when to stop waiting for a backend
-	triedSince   time.Time // when buffers.tried was last reset
-	holds        int       // times held so far; used as the backoff exponent
-	extended     bool      // holdDeadline has been extended after losing a leader
-
-	heldEarlier time.Duration // time that a long poll was held during earlier outages
-}
-
 type waitResult uint8
 
 const (
@@ -68,56 +59,93 @@ const (
 	waitClientGone                   // the client disconnected
 )
 
-// hold blocks until pickBackend returns a backend. This is what hides elections from clients. If
-// the client disconnects in the meantime, hold returns early and the request is not sent.
-func (x *exchange) hold() (*routing.Backend, waitResult) {
-	size := x.req.out.Client.Head.Size + len(x.req.out.Client.Body)
-	if !x.proxy.Queue.tryAcquire(x.req.out.ClientAddr, size, x.req.settings) {
-		return nil, waitQueueFull
-	}
-	defer x.proxy.Queue.release(x.req.out.ClientAddr, size)
+// A waiter does all of a request's waiting for a backend or a sequence number.
+type waiter struct {
+	proxy *Proxy
+	req   *request
 
-	start := time.Now()
-	if x.req.isRead() { // time spent in backends does not count towards HoldTimeout
-		held := x.record.Held - x.holding.heldEarlier
-		x.holding.holdDeadline = earlier(x.holding.readDeadline, start.Add(x.req.settings.HoldTimeout-held))
-		if held > x.req.settings.HoldTimeout { // used up by connection attempts
-			return nil, waitExpired
+	held     time.Duration // time spent waiting so far, including for connections
+	holds    int           // times held so far; used as the backoff exponent
+	isBusy   bool          // the last attempt calls for maxBusyBackoff
+	obstacle obstacle
+}
+
+// An obstacle is what a request is waiting out. It is zero if there is simply no backend.
+type obstacle struct {
+	err      error
+	overload *protocol.Problem // see upstream.Result.Overload
+}
+
+// recordAttempt records why the request may have to wait after an attempt.
+func (w *waiter) recordAttempt(result upstream.Result) {
+	w.obstacle = obstacle{result.Err, result.Overload}
+	w.isBusy = result.Overload != nil
+
+	switch result.Kind {
+	case retry.Unreachable:
+		w.held += time.Since(result.Start)
+		w.isBusy = errors.Is(result.Err, upstream.ErrLongRunningLimit)
+	case retry.Broken, retry.TimedOut:
+		w.isBusy = result.Sent && !isKnownToRegistry(result.Err)
+	case retry.ClientGone:
+		if !result.Sent && errors.Is(result.Err, upstream.ErrClientGone) {
+			w.proxy.Queue.Dropped.Add(1)
 		}
 	}
+}
 
-	if x.holding.holds == 0 {
-		x.proxy.Queue.Total.Add(1)
+// blame records err as the reason why a wait failed.
+func (w *waiter) blame(err error) { w.obstacle.err = err }
+
+// wasHeld reports whether the request has been held since the last call to resetBackoff.
+func (w *waiter) wasHeld() bool { return w.holds > 0 }
+
+func (w *waiter) resetBackoff() { w.holds = 0 }
+
+// hold blocks until the policy picks a backend. This is what hides elections from clients. If the
+// client disconnects in the meantime, hold returns early and the request is not sent.
+func (w *waiter) hold(p policy) (*routing.Backend, waitResult) {
+	queue := &w.proxy.Queue
+	out := &w.req.out
+	size := out.Client.Head.Size + len(out.Client.Body)
+	if !queue.tryAcquire(out.ClientAddr, size, w.req.settings) {
+		return nil, waitQueueFull
 	}
-	backoffUntil := start.Add(x.backoff())
-	epoch := x.dedup.epoch
-	x.holding.holds = min(x.holding.holds+1, 10)
+	defer queue.release(out.ClientAddr, size)
+
+	start := time.Now()
+	deadline, ok := p.holdUntil(start)
+	if !ok {
+		return nil, waitExpired
+	}
+
+	if w.holds == 0 {
+		queue.Total.Add(1)
+	}
+	backoffUntil := start.Add(w.backoff())
+	w.holds = min(w.holds+1, 10)
 
 	for {
 		now := time.Now()
-		x.resetTried(now)
-		view := x.view()
+		view := w.proxy.Registry.View()
 		wakeAt := now.Add(checkInterval)
-		backend := x.pickBackend(view)
+		backend, skipBackoff := p.pickHeld(view, now)
 
-		// The backoff only protects the backend we just tried, so skip it if there is a new leader.
-		leaderChanged := !x.req.isRead() && (backend != x.attempt.backend || x.dedup.epoch != epoch)
 		switch {
-		case x.clusterReplaced(backend, view), view.Misconfigured(), view.AllUnprotected():
+		case clusterReplaced(p.summary(), backend, view), view.Misconfigured(), view.AllUnprotected():
 			return nil, waitExpired
 		case backend == nil: // the last attempt's failure is no longer the reason we are waiting
-			x.attempt.err = nil
-			x.attempt.overload = nil
-		case leaderChanged || !time.Now().Before(backoffUntil):
-			return backend, x.checkClient()
+			w.obstacle = obstacle{}
+		case skipBackoff || !time.Now().Before(backoffUntil):
+			return backend, w.checkClient()
 		default: // still backing off
 			wakeAt = earlier(wakeAt, backoffUntil)
 		}
 
-		if x.expired(x.holding.holdDeadline) {
+		if w.expired(deadline) {
 			return nil, waitExpired
 		}
-		_, waited := awaitChan(x, view.Changed, earlier(wakeAt, x.holding.holdDeadline))
+		_, waited := awaitChan(w, view.Changed, earlier(wakeAt, deadline))
 		if waited == waitClientGone {
 			return nil, waited
 		}
@@ -125,38 +153,38 @@ func (x *exchange) hold() (*routing.Backend, waitResult) {
 }
 
 // expired reports whether deadline or the drain timeout has passed.
-func (x *exchange) expired(deadline time.Time) bool {
-	return x.proxy.drainTimedOut() || !time.Now().Before(deadline)
+func (w *waiter) expired(deadline time.Time) bool {
+	return w.proxy.drainTimedOut() || !time.Now().Before(deadline)
 }
 
 // clusterReplaced reports whether waiting is futile because the cluster we were serving has been
-// replaced by another. backend is the result of pickBackend.
-func (x *exchange) clusterReplaced(backend *routing.Backend, view *routing.View) bool {
-	if x.dedup.inDoubt {
-		return x.dedup.seq.FromOldCluster()
+// replaced by another. backend is what the policy picked.
+func clusterReplaced(s summary, backend *routing.Backend, view *routing.View) bool {
+	if s.inDoubt {
+		return s.fromOldCluster
 	}
 	return backend == nil && view.ReplacedReason != ""
 }
 
 // backoff returns the delay before retrying on the same backend. It grows exponentially with each
 // hold.
-func (x *exchange) backoff() time.Duration {
-	if x.holding.holds == 0 {
+func (w *waiter) backoff() time.Duration {
+	if w.holds == 0 {
 		return 0
 	}
 
 	limit := maxBackoff
-	if x.attempt.overload != nil || x.attempt.unanswered || errors.Is(x.attempt.err, upstream.ErrLongRunningLimit) {
+	if w.isBusy {
 		limit = maxBusyBackoff
 	}
-	return min(time.Millisecond<<x.holding.holds, limit)
+	return min(time.Millisecond<<w.holds, limit)
 }
 
 // checkClient returns waitReady if the client is still connected. Otherwise it counts the request
 // as dropped and returns waitClientGone, and the caller must not send it.
-func (x *exchange) checkClient() waitResult {
-	if x.req.out.Client.Conn().ClientGone() {
-		x.proxy.Queue.Dropped.Add(1)
+func (w *waiter) checkClient() waitResult {
+	if w.req.out.Client.Conn().ClientGone() {
+		w.proxy.Queue.Dropped.Add(1)
 		return waitClientGone
 	}
 	return waitReady
@@ -164,9 +192,9 @@ func (x *exchange) checkClient() waitResult {
 
 // awaitChan waits until deadline for a value from ch, periodically checking that the client is
 // still connected. A received value is always returned, even if the client has disconnected.
-func awaitChan[T any](x *exchange, ch <-chan T, deadline time.Time) (value T, waited waitResult) {
+func awaitChan[T any](w *waiter, ch <-chan T, deadline time.Time) (value T, waited waitResult) {
 	start := time.Now()
-	defer func() { x.record.Held += time.Since(start) }()
+	defer func() { w.held += time.Since(start) }()
 	check := time.NewTimer(checkInterval)
 	defer check.Stop()
 
@@ -179,13 +207,20 @@ func awaitChan[T any](x *exchange, ch <-chan T, deadline time.Time) (value T, wa
 		check.Reset(min(remaining, checkInterval))
 		select {
 		case value = <-ch:
-			return value, x.checkClient()
-		case <-x.proxy.DrainExpired:
+			return value, w.checkClient()
+		case <-w.proxy.DrainExpired:
 			return value, waitExpired
 		case <-check.C:
-			if waited := x.checkClient(); waited != waitReady {
+			if waited := w.checkClient(); waited != waitReady {
 				return value, waited
 			}
 		}
 	}
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
 }

@@ -1,0 +1,208 @@
+package proxy
+
+import (
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/traffic"
+	"github.com/dengine/dengine/lb/internal/upstream"
+)
+
+// maxMuxFailures is how many times a write can fail on a mux before it falls back to a dedicated
+// connection. One failure usually means that the leader was lost, but a second suggests that the
+// write itself is to blame.
+const maxMuxFailures = 2
+
+// A numberer holds a write's sequence number. Only tests use one other than slot.
+type numberer interface {
+	// acquire tries to get a number unless it already has one. It may block until holdDeadline, and
+	// may return waitReady without a number.
+	acquire(holdDeadline time.Time) waitResult
+	// number returns the session ID and the number, which is zero if there is none.
+	number() (session string, n uint64)
+	// fromOldCluster reports whether the number belongs to a cluster that has been replaced.
+	fromOldCluster() bool
+	// markExpired records that the cluster no longer has the number's session.
+	markExpired()
+	// release gives up the number, which is never sent again.
+	release()
+}
+
+// A writePolicy sends a write to the leader, and ensures that it is not executed twice.
+//
+// Once an attempt may have been executed, the write is in doubt until the state machine returns a result
+// for its number. While it is in doubt:
+//
+//   - retry.Decide allows only Replay and Withdraw, and only if the write has a number.
+//   - The number is kept. Before the end, it is released only on Hold, which Decide rules out, and by pick
+//     and begin, which check for doubt.
+//   - pick returns only a leader that deduplicates and belongs to the number's cluster.
+type writePolicy struct {
+	req     *request
+	numbers numberer
+	traffic *traffic.Traffic
+	history history
+
+	inDoubt  bool
+	declined bool // the route does not accept sequence numbers
+
+	picked leaderChoice // for the next attempt
+	tried  leaderChoice // for the current or most recent attempt
+
+	holdDeadline time.Time
+	extended     bool // holdDeadline has been restarted after losing a leader
+	shortened    bool // see summary
+	muxFailures  int  // attempts that broke or timed out on a mux
+}
+
+// A leaderChoice identifies the leader that pick found.
+type leaderChoice struct {
+	backend   *routing.Backend
+	term      uint64
+	epoch     uint64 // see routing.View.LeaderEpoch
+	useNumber bool   // the write is eligible for a number, and the leader deduplicates
+}
+
+func (p *writePolicy) start(req *request, numbers numberer, t *traffic.Traffic) {
+	*p = writePolicy{req: req, numbers: numbers, traffic: t, holdDeadline: time.Now().Add(req.holdTimeout)}
+}
+
+func (p *writePolicy) pick(view *routing.View) *routing.Backend {
+	// A write that was never executed can be sent to a new cluster, but not with its old number.
+	if !p.inDoubt && p.numbers.fromOldCluster() {
+		p.numbers.release()
+	}
+
+	leader := view.Leader()
+	wantsNumber := p.req.canNumber && (!p.declined || p.inDoubt) // see retry.Withdraw
+	p.picked = leaderChoice{
+		backend:   leader,
+		term:      view.Term,
+		epoch:     view.LeaderEpoch,
+		useNumber: wantsNumber && !p.numbers.fromOldCluster() && view.Deduplicates(leader),
+	}
+
+	couldExecuteTwice := p.inDoubt && !p.picked.useNumber
+	// A newly elected leader queues API writes until it is ready for them. Other writes have to be
+	// held here until it reports that it is accepting writes.
+	tooEarly := view.LeaderPending && !p.req.api.IsWrite()
+	if couldExecuteTwice || tooEarly {
+		return nil
+	}
+	return leader
+}
+
+func (p *writePolicy) holdUntil(time.Time) (time.Time, bool) { return p.holdDeadline, true }
+
+// pickHeld skips the backoff if there is a new leader, since it only protects the one we just tried.
+func (p *writePolicy) pickHeld(view *routing.View, _ time.Time) (*routing.Backend, bool) {
+	leader := p.pick(view)
+	return leader, leader != p.tried.backend || p.picked.epoch != p.tried.epoch
+}
+
+// begin numbers the write if the leader deduplicates.
+//
+// The leader can change while it waits for a number. Order.Epoch catches this for a numbered write. An
+// unnumbered write is still sent to the old leader, which rejects it.
+func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResult) {
+	switch {
+	case p.inDoubt: // it has a number, or Decide would not have allowed this attempt
+		p.traffic.Replays.Add(1)
+	case !p.picked.useNumber:
+		p.numbers.release()
+	default:
+		if waited := p.numbers.acquire(p.holdDeadline); waited != waitReady {
+			return upstream.Order{}, waited
+		}
+	}
+
+	now := time.Now()
+	settings := p.req.settings
+	order := upstream.Order{Backend: backend, Start: now, Deadline: now.Add(p.req.timeout), ConnectTimeout: settings.ConnectTimeout}
+	p.tried = p.picked
+	p.shortened = false
+
+	order.Session, order.Sequence = p.numbers.number()
+	if order.Sequence == 0 {
+		return order, waitReady
+	}
+
+	order.Epoch = p.tried.epoch
+	order.Withdraw = p.declined
+	if p.req.canMux && p.muxFailures < maxMuxFailures {
+		order.Mux = &backend.Pool.WriteMux
+	}
+
+	// The network can lose a write without breaking the connection, so time out while there is still
+	// time for a replay. Replays use the full timeout, and so do routes, whose handlers may need it.
+	remaining := p.holdDeadline.Sub(now)
+	mayShorten := !p.inDoubt && p.req.target != upstream.Route && remaining > settings.HoldTimeout/2
+	if mayShorten && remaining/2 < p.req.timeout {
+		order.Deadline = now.Add(remaining / 2)
+		p.shortened = true
+	}
+	return order, waitReady
+}
+
+// Abandon implements upstream.Watcher.
+func (p *writePolicy) Abandon(pending upstream.Pending) error {
+	leader := pending.View.Leader()
+	if isStranded(p.req, pending) && leader != nil && leader != pending.Backend {
+		return upstream.ErrStranded
+	}
+	return nil
+}
+
+func (p *writePolicy) next(result upstream.Result) retry.Verdict {
+	if result.FailedOnMux {
+		p.muxFailures++
+	}
+	if result.SessionExpired {
+		p.numbers.markExpired()
+	}
+
+	_, number := p.numbers.number()
+	s := p.history.add(p.req, &result, p.tried.term)
+	s.HasSeq = number != 0
+	s.InDoubtBefore = p.inDoubt
+	s.DeclinedBefore = p.declined
+	if p.req.api == retry.APIBatch && result.Outcome != "" {
+		// A batch's response is not stored under its number, so a write that this attempt rejected may
+		// still have been applied by an earlier one.
+		s.Attempt.Decided = false
+	}
+
+	p.inDoubt = s.InDoubt()
+	p.declined = p.declined || result.Declined
+	if p.inDoubt && !s.InDoubtBefore {
+		p.traffic.UnansweredWrites.Add(1)
+	}
+	if result.Succeeded() { // fast path: avoid reading the clock
+		return retry.Forward
+	}
+
+	now := time.Now()
+	leaderLost := p.inDoubt && s.HasSeq && result.Uncertain() && result.Kind != retry.TimedOut
+	if leaderLost && !p.extended {
+		// Restart the hold timeout, since the wait for a new leader only starts now. Do this at
+		// most once, or a backend that drops every response could keep the write alive forever. A
+		// timed-out attempt does not qualify, because that time was already spent waiting for the
+		// leader.
+		p.holdDeadline = now.Add(p.req.holdTimeout)
+		p.extended = true
+	}
+	s.HasTime = now.Before(p.holdDeadline)
+
+	verdict := retry.Decide(s)
+	if verdict == retry.Hold { // not executed, so free the slot for other writes while we wait
+		p.numbers.release()
+	}
+	return verdict
+}
+
+func (p *writePolicy) summary() summary {
+	return summary{inDoubt: p.inDoubt, fromOldCluster: p.numbers.fromOldCluster(), shortened: p.shortened}
+}
+
+func (p *writePolicy) release() { p.numbers.release() }
