@@ -1,16 +1,19 @@
 package healthcheck
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
 )
 
 // serviceReport builds a Report for a backend that is not a dengine node. The role is derived from
-// status codes, starting with the response on the primary path.
+// status codes and any patterns, starting with the response on the primary path.
 func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
 	if err := p.checkStopping(primary); err != nil {
+		return Report{}, err
+	}
+	primary, err := match(primary, p.checks.PrimaryMatch)
+	if err != nil {
 		return Report{}, err
 	}
 
@@ -22,15 +25,15 @@ func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, e
 }
 
 // leaderReport returns the Report of a backend that claims to be the leader. Replica is also set for
-// a database that is still being promoted.
+// a database that is still being promoted, unless a pattern says what a primary looks like.
 func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, error) {
 	r := Report{Role: RoleLeader, Primary: true, Ready: true, Reason: primary.String()}
-	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" {
+	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" || p.checks.PrimaryMatch != "" {
 		return r, nil
 	}
 
 	// The configured replica path is no use here: Patroni's /read-only keeps passing on a primary.
-	replica, err := p.getReplica(ctx, PathReplica)
+	replica, err := p.getReplica(ctx, PathReplica, primary)
 	if err != nil {
 		return Report{}, err
 	}
@@ -46,18 +49,18 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 		return Report{}, explainNoRole(primary, primary.String())
 	}
 
-	replica, err := p.getReplica(ctx, p.checks.ReplicaPath)
+	replica, err := p.getReplica(ctx, p.checks.ReplicaPath, primary)
 	if err != nil {
 		return Report{}, err
 	}
 	statuses := primary.String() + ", " + replica.String()
-	if replica.isServerError() {
+	if replica.isServerError() || (p.checks.ReplicaMatch != "" && !replica.isSuccess()) {
 		return Report{}, NoRoleError(statuses)
 	}
 	follower := Report{Role: RoleFollower, Replica: true, Following: replica.isSuccess(), Ready: true, Reason: statuses}
 
 	// With custom paths, a 503 can mean anything, such as a sealed Vault.
-	if cmp.Or(p.checks.PrimaryPath, PathPrimary) != PathPrimary || p.checks.ReplicaPath != PathReplica {
+	if p.checks.primaryPath() != PathPrimary || p.checks.ReplicaPath != PathReplica {
 		if !replica.isSuccess() {
 			return Report{}, explainNoRole(primary, statuses)
 		}
@@ -67,7 +70,7 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	// By convention, a 503 on /primary means "follower". The service might not reserve /replica, so
 	// the result must not depend on whether a page exists there.
 	switch {
-	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent:
+	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent, primary.objection != "":
 		return follower, nil
 	case primary.isServerError():
 		return Report{}, NoRoleError(statuses)
@@ -87,13 +90,19 @@ func explainNoRole(primary response, statuses string) error {
 	return fmt.Errorf("%w: %w", NoRoleError(statuses), ErrNoReplicaPath)
 }
 
-// getReplica sends a check to the given replica path.
-func (p *Prober) getReplica(ctx context.Context, path string) (response, error) {
-	resp, err := p.get(ctx, p.scheme, path, p.checks.Timeout)
-	if err != nil {
+// getReplica returns the response on the given replica path. If that is also the primary path, it
+// reuses the response from there, so that both checks see the same state.
+func (p *Prober) getReplica(ctx context.Context, path string, primary response) (resp response, err error) {
+	if path == p.checks.primaryPath() {
+		resp = response{Response: primary.Response, body: primary.body, cut: primary.cut}
+	} else if resp, err = p.get(ctx, p.scheme, path, p.checks.Timeout); err != nil {
 		return response{}, err
 	}
-	return resp, p.checkStopping(resp)
+
+	if err := p.checkStopping(resp); err != nil || path != p.checks.ReplicaPath {
+		return resp, err
+	}
+	return match(resp, p.checks.ReplicaMatch)
 }
 
 // checkStopping returns errStopping if resp is from a database that is shutting down.

@@ -20,6 +20,10 @@ func (c *Config) rejectUnusedSettings() error {
 		return errors.New("listen-replicas has no effect without tcp; remove it or set tcp")
 	case c.checks().IsDengine() && c.Checks.ReplicaPath != defaults.Checks.ReplicaPath:
 		return errors.New("replica-path has no effect on dengine nodes; remove it, or set primary-path for another service")
+	case c.checks().IsDengine() && c.Checks.PrimaryMatch+c.Checks.ReplicaMatch != "":
+		return errors.New("primary-match and replica-match have no effect on dengine nodes; remove them, or set primary-path for another service")
+	case c.Checks.ReplicaMatch != "" && c.Checks.ReplicaPath == "":
+		return errors.New("replica-match has no effect because replica-path is empty; remove it or set replica-path")
 	case !c.TCP:
 		return nil
 	case c.Certs != "" && certs.Mode(c.TLS) != certs.Off:
