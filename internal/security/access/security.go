@@ -77,7 +77,7 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 		s.Certs, err = certs.OpenAs(settings.Certs, settings.Kind, settings.Name, now, log)
 		s.Servers = s.Certs
 	case settings.Certs != "" && settings.Kind == certs.Balancer:
-		s.Servers, err = certs.Open(settings.Certs, certs.Other, now, log)
+		s.Servers, err = certs.OpenForBackends(settings.Certs, now, log)
 	}
 	if err != nil {
 		return nil, err

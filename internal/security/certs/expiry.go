@@ -42,7 +42,8 @@ func (s *Store) Expiries() []Expiry {
 		return nil
 	}
 	snap := s.current.Load()
-	return slices.DeleteFunc([]Expiry{snap.cas.expiry, snap.own.expiry, snap.public.expiry}, func(e Expiry) bool { return e.File == "" })
+	all := []Expiry{snap.cas.expiry, snap.own.expiry, snap.public.expiry, snap.health.expiry, snap.backend.expiry}
+	return slices.DeleteFunc(all, func(e Expiry) bool { return e.File == "" })
 }
 
 // Expiring returns an error listing any certificates that have expired or are about to.

@@ -31,9 +31,11 @@ type Store struct {
 	log  *zap.Logger
 
 	// A balancer that has public.crt can start without its own key pair, in which case ca.crt is
-	// optional too. We record this at startup because it is an error for the files to disappear
-	// later.
+	// optional too, as it is for one that only authenticates to backends. We record this at startup
+	// because it is an error for the files to disappear later.
 	publicOnly, startedWithoutCA bool
+
+	hasBackends bool // load health.crt and backend.crt
 
 	current         atomic.Pointer[snapshot]
 	connections     sync.Map // set of weak.Pointer[connection], one per peer that presented a certificate
@@ -45,6 +47,8 @@ type snapshot struct {
 	cas    *authorities
 	own    keyPair // empty for CLI commands
 	public keyPair // empty if there is no public.crt
+
+	health, backend keyPair // empty if there is no health.crt or backend.crt
 }
 
 // authorities holds the parsed contents of ca.crt. It is only replaced when the file changes, so it
@@ -66,7 +70,8 @@ type keyPair struct {
 //
 //   - A node needs ca.crt, node.crt and node.key.
 //   - A balancer needs ca.crt, lb.crt and lb.key, and may also have public.crt and public.key. If
-//     its backends are not dengine nodes, the last two are sufficient.
+//     its backends are not dengine nodes, the last two are sufficient. See
+//     [Store.HostClient] for its optional health and backend key pairs.
 //   - Anything else, such as a CLI command, only needs ca.crt.
 //
 // A node's or balancer's own key pair may also be named tls.crt and tls.key.
@@ -79,19 +84,33 @@ func Open(dir string, kind Kind, now func() time.Time, log *zap.Logger) (*Store,
 
 // OpenAs is like Open but requires the certificate to be valid for name.
 func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.Logger) (*Store, error) {
-	s := &Store{dir: dir, kind: kind, name: name, now: now, log: log.Named("certs")}
+	s := &Store{dir: dir, kind: kind, name: name, now: now, log: log.Named("certs"), hasBackends: kind == Balancer}
 	s.publicOnly = kind == Balancer && s.exists("public.crt") && !s.exists("lb.crt") && !s.exists("tls.crt")
 	s.startedWithoutCA = s.publicOnly && !s.exists("ca.crt")
+	return s.open()
+}
 
+// OpenForBackends is like Open, but for a balancer that does not serve TLS itself. It needs at least
+// one of ca.crt, health.crt and backend.crt.
+func OpenForBackends(dir string, now func() time.Time, log *zap.Logger) (*Store, error) {
+	s := &Store{dir: dir, kind: Other, now: now, log: log.Named("certs"), hasBackends: true}
+	s.startedWithoutCA = !s.exists("ca.crt") && (s.exists("health.crt") || s.exists("backend.crt"))
+	return s.open()
+}
+
+// open loads the files for the first time.
+func (s *Store) open() (*Store, error) {
 	cas, own, ownErr := s.loadOwn()
 	public, publicErr := s.loadPublic()
-	for _, err := range []error{ownErr, publicErr} {
+	health, healthErr := s.loadIdentity("health")
+	backend, backendErr := s.loadIdentity("backend")
+	for _, err := range []error{ownErr, publicErr, healthErr, backendErr} {
 		if err != nil && !errors.Is(err, errOutsideValidity) {
 			return nil, err
 		}
 	}
 
-	s.install(&snapshot{cas, own, public})
+	s.install(&snapshot{cas, own, public, health, backend})
 	return s, nil
 }
 
@@ -111,10 +130,18 @@ func (s *Store) Reload() error {
 	if publicErr == nil {
 		next.public = public
 	}
+	health, healthErr := s.loadIdentity("health")
+	if healthErr == nil {
+		next.health = health
+	}
+	backend, backendErr := s.loadIdentity("backend")
+	if backendErr == nil {
+		next.backend = backend
+	}
 
 	s.install(&next)
 	s.closeUntrusted(next.cas)
-	return errors.Join(ownErr, publicErr)
+	return errors.Join(ownErr, publicErr, healthErr, backendErr)
 }
 
 // install makes new connections use the certificates in snap.
@@ -211,13 +238,26 @@ func (s *Store) loadPublic() (keyPair, error) {
 	if !hasPublic && !s.publicOnly {
 		return keyPair{}, nil
 	}
+	return s.loadCurrent("public")
+}
 
-	p, chain, err := s.loadPair("public")
+// loadIdentity loads a key pair that a balancer presents to its backends. It returns an empty pair if
+// there is none.
+func (s *Store) loadIdentity(name string) (keyPair, error) {
+	if !s.hasBackends || !s.exists(name+".crt") {
+		return keyPair{}, nil
+	}
+	return s.loadCurrent(name)
+}
+
+// loadCurrent loads a key pair that ca.crt need not vouch for, and checks that it is valid now.
+func (s *Store) loadCurrent(name string) (keyPair, error) {
+	p, chain, err := s.loadPair(name)
 	if err != nil {
 		return p, err
 	}
 	if leaf := chain[0]; s.now().Before(leaf.NotBefore) || s.now().After(leaf.NotAfter) {
-		return p, validityError(s.path("public.crt"), leaf)
+		return p, validityError(s.path(name+".crt"), leaf)
 	}
 	return p, nil
 }
@@ -256,7 +296,7 @@ func (s *Store) read(name string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; "+
-			"a balancer without nodes needs only public.crt and public.key; "+
+			"a balancer without nodes needs only public.crt and public.key, or tls set to off if only its backends use TLS; "+
 			"in Kubernetes, use items in the Secret volume to rename files", err)
 	}
 

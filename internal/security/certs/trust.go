@@ -99,7 +99,8 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 
 // HostClient returns a configuration for connecting to an arbitrary server by host name or IP
 // address. It trusts the system roots and, unless s is nil, the CAs in ca.crt. host is sent as the
-// SNI name, but a certificate for any of the aliases is also accepted.
+// SNI name, but a certificate for any of the aliases is also accepted. If the server asks for a
+// client certificate, we present backend.crt, if there is one.
 func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	if s == nil {
 		s = &Store{now: time.Now}
@@ -131,6 +132,24 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 		return err
 	})
 	c.ServerName = host
+	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return &s.current.Load().backend.certificate, nil
+	}
+	return c
+}
+
+// HealthClient is like HostClient, but presents health.crt instead if there is one.
+func (s *Store) HealthClient(host string, aliases ...string) *tls.Config {
+	c := s.HostClient(host, aliases...)
+	fallback := c.GetClientCertificate
+	c.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		if s != nil {
+			if health := &s.current.Load().health.certificate; health.Leaf != nil {
+				return health, nil
+			}
+		}
+		return fallback(request)
+	}
 	return c
 }
 

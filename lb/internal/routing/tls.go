@@ -61,7 +61,7 @@ func (c *Config) healthEndpoint(be *Backend) (string, *tls.Config) {
 
 	// An explicit https:// address is verified against its host. For other addresses we prefer the
 	// cluster's own rules, because a node's certificate need not list the host that it advertises.
-	return addr, cmp.Or(c.tlsFor(be.health), c.Nodes.Client(certs.Node, ""), c.tlsFor(addr))
+	return addr, cmp.Or(c.healthTLS(be.health), c.Nodes.Client(certs.Node, ""), c.healthTLS(addr))
 }
 
 // encryptsRequests reports whether requests to all backends, including discovered ones, use TLS.
@@ -74,15 +74,26 @@ func (c *Config) encryptsChecks() bool {
 	return c.TLSOnly || !slices.ContainsFunc(c.Backends, func(a Address) bool { return !isHTTPS(a.Health) })
 }
 
-// tlsFor returns the TLS configuration for addr, or nil if it is not an https:// address. The
-// certificate must match either the host in addr or Checks.Host.
+// tlsFor returns the TLS configuration for requests to addr, or nil if it is not an https:// address.
+// The certificate must match either the host in addr or Checks.Host.
 func (c *Config) tlsFor(addr string) *tls.Config {
 	if !isHTTPS(addr) {
 		return nil
 	}
-	host := hostOnly(addr)
+	return c.Servers.HostClient(c.serverName(addr), hostOnly(addr))
+}
+
+// healthTLS is like tlsFor, but for health checks, which may have a client certificate of their own.
+func (c *Config) healthTLS(addr string) *tls.Config {
+	if !isHTTPS(addr) {
+		return nil
+	}
+	return c.Servers.HealthClient(c.serverName(addr), hostOnly(addr))
+}
+
+func (c *Config) serverName(addr string) string {
 	site := url.URL{Host: c.Checks.Host}
-	return c.Servers.HostClient(cmp.Or(site.Hostname(), host), host)
+	return cmp.Or(site.Hostname(), hostOnly(addr))
 }
 
 func isHTTPS(addr string) bool { return strings.HasPrefix(addr, healthcheck.HTTPS) }
