@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -16,16 +15,15 @@ type Changes struct {
 	More  bool        // the client must read more pages before its copy is consistent
 }
 
-// Changes returns the first page of changes in r, which must be valid and have no Start. A page is
-// limited to 4 MiB and r.Limit keys (MaxReadKeys by default). The error is kv.ErrTooOld or wraps
-// ErrBehind.
+// Changes returns the first page of changes in r, which must be valid and have no Start, End or
+// Reverse. A page is limited to 4 MiB and r.Limit keys (MaxReadKeys by default). The error is
+// kv.ErrTooOld or wraps ErrBehind.
 func (reader Reader) Changes(r Range, since kv.Position) (Changes, error) {
 	items := reader.state.Items()
 	now := items.Now() + reader.state.SinceLastEntry()
 	page := Page{Summary: items.Summarize(r.kvRange()), Index: items.Index()}
 
-	limit := cmp.Or(r.Limit, MaxReadKeys)
-	next, more, err := items.ChangesPage(string(r.Prefix), since, limit, maxPageBytes, func(key string, it kv.Item) {
+	next, more, err := items.ChangesPage(string(r.Prefix), since, r.paging(MaxReadKeys), func(key string, it kv.Item) {
 		page.Items = append(page.Items, newItem(key, it, it.Rev != 0, now))
 	})
 	if errors.Is(err, kv.ErrAhead) {

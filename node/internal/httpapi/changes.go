@@ -13,6 +13,10 @@ const argSince = "since"
 // serveChanges returns a page of the keys that changed after the position given in the since
 // parameter.
 func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) Response {
+	if r.fields[fieldIfMatch] != nil {
+		return a.Reject(badInput("If-Match", "cannot be combined with since, whose responses have no ETag"))
+	}
+
 	prefix := string(scan.Prefix)
 	parse := func() (kv.Position, error) {
 		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Group.Cluster(), prefix)
@@ -37,6 +41,7 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		unchanged := len(changes.Items) == 0 && !since.IsPartial()
-		return a.pageResponse(x, &changes.Page, true, fields), seen, unchanged
+		format := pageFormat{includeFound: true, keysOnly: scan.KeysOnly, fields: fields}
+		return a.pageResponse(x, &changes.Page, format), seen, unchanged
 	})
 }

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/node/internal/engine"
 )
 
 type Class = class
@@ -36,6 +37,6 @@ func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {
 // Cursor returns a cursor that resumes an unprefixed scan at key next and requires the given log
 // index.
 func Cursor(index uint64, next string) string {
-	c := cursor{index: index, next: []byte(next)}
+	c := cursor{index: index, rest: engine.Range{Start: []byte(next)}}
 	return string(c.append(nil))
 }

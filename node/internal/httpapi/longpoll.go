@@ -197,8 +197,9 @@ type sharedLists struct {
 }
 
 type listQuery struct {
-	prefix, start string
-	limit         int
+	prefix, start, end string
+	limit              int
+	reverse, keysOnly  bool
 }
 
 type sharedList struct {
@@ -212,7 +213,7 @@ type sharedList struct {
 // acquire returns the shared list for r, creating it if necessary. The caller must call release
 // when the read completes.
 func (s *sharedLists) acquire(r engine.Range) (l *sharedList, release func()) {
-	q := listQuery{string(r.Prefix), string(r.Start), r.Limit}
+	q := listQuery{string(r.Prefix), string(r.Start), string(r.End), r.Limit, r.Reverse, r.KeysOnly}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

@@ -22,16 +22,16 @@ func (items Items) Changes(prefix string, since Position, visit func(key string,
 	return items.position(), nil
 }
 
-// ChangesPage is like Changes but stops at the same limits as Scan. Once more is false, a client
+// ChangesPage is like Changes but stops after one page. Once more is false, a client
 // that has applied every page holds an exact copy of the keys under prefix.
 func (items Items) ChangesPage(
-	prefix string, since Position, limit, maxBytes int, visit func(key string, it Item),
+	prefix string, since Position, p Paging, visit func(key string, it Item),
 ) (next Position, more bool, err error) {
 	if err := items.checkPosition(since); err != nil {
 		return Position{}, false, err
 	}
 
-	key, pageFull := visitPage(items.changedAfter(since.base, prefix, since.next), limit, maxBytes, visit)
+	key, pageFull := p.visit(items.changedAfter(since.base, prefix, since.next), visit)
 	if pageFull {
 		next = Position{base: since.base, round: since.round, next: key, newest: items.index}
 		if since.next == "" {

@@ -45,7 +45,7 @@ func (client *mirror) read(t testing.TB, items kv.Items, limit int) (keys []stri
 	if limit == 0 {
 		position, err = items.Changes(client.prefix, position, visit)
 	} else {
-		position, more, err = items.ChangesPage(client.prefix, position, limit, math.MaxInt, visit)
+		position, more, err = items.ChangesPage(client.prefix, position, kv.Paging{MaxKeys: limit, MaxBytes: math.MaxInt}, visit)
 	}
 	if err == nil {
 		client.since = position.Text("cluster", client.prefix)

@@ -6,6 +6,7 @@ type Range struct {
 	IsPrefix bool
 	Start    string // inclusive lower bound; only used with IsPrefix
 	Last     string // optional inclusive upper bound; only used with IsPrefix
+	End      string // like Last but exclusive. Log entries cannot encode it, so it is only for reads
 }
 
 // Bounds returns r as the half-open interval [from, to). If there is no upper bound, to is "".
@@ -15,11 +16,18 @@ func (r Range) Bounds() (from, to string) {
 	}
 
 	to = prefixEnd(r.Key)
-	endsEarlier := r.Last != "" && (to == "" || r.Last < to)
-	if endsEarlier {
-		to = r.Last + "\x00"
+	if r.Last != "" {
+		to = earlierEnd(to, r.Last+"\x00")
 	}
-	return max(r.Key, r.Start), to
+	return max(r.Key, r.Start), earlierEnd(to, r.End)
+}
+
+// earlierEnd returns the lower of two upper bounds, where "" means unbounded.
+func earlierEnd(a, b string) string {
+	if a == "" || b == "" {
+		return max(a, b)
+	}
+	return min(a, b)
 }
 
 // A Summary describes a range, and changes if and only if a key in the range does. Revisions only

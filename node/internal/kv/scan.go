@@ -29,50 +29,64 @@ func (items Items) Now() uint64 { return items.now }
 
 // All iterates over the keys under prefix in byte order, beginning at start.
 func (items Items) All(prefix, start string) iter.Seq2[string, Item] {
-	return func(yield func(string, Item) bool) {
-		items.ascend(max(prefix, start), func(r record) bool {
-			return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
-		})
-	}
+	return items.ascending(Range{Key: prefix, IsPrefix: true, Start: start})
 }
 
 // Backward iterates over the keys under prefix in descending order. If before is not empty, it is
 // an exclusive upper bound.
 func (items Items) Backward(prefix, before string) iter.Seq2[string, Item] {
-	end := prefixEnd(prefix)
-	endsEarlier := before != "" && (end == "" || before < end)
-	if endsEarlier {
-		end = before
-	}
+	return items.descending(Range{Key: prefix, IsPrefix: true, End: before})
+}
 
+func (v version) ascending(r Range) iter.Seq2[string, Item] {
+	from, to := r.Bounds()
 	return func(yield func(string, Item) bool) {
-		if items.root != nil {
-			items.root.descend(end, func(r record) bool {
-				return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
-			})
+		v.ascend(from, func(r record) bool {
+			return (to == "" || r.key() < to) && yield(r.key(), r.item())
+		})
+	}
+}
+
+func (v version) descending(r Range) iter.Seq2[string, Item] {
+	from, to := r.Bounds()
+	return func(yield func(string, Item) bool) {
+		if v.root != nil {
+			v.root.descend(to, func(r record) bool { return r.key() >= from && yield(r.key(), r.item()) })
 		}
 	}
 }
 
-// Scan calls visit for the keys under prefix in byte order, beginning at start. It visits at most
-// limit keys and maxBytes of keys and values, except that the first key is always visited. If it
-// stops early, more is true and next is the first remaining key. The caller must not modify the
-// values.
-func (items Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
-	return visitPage(items.All(prefix, start), limit, maxBytes, visit)
+// Paging determines what goes into a page. The first key is included even if it exceeds the limits.
+type Paging struct {
+	MaxKeys  int
+	MaxBytes int  // total size of the keys and values
+	KeysOnly bool // omit the values, which then don't count towards MaxBytes
 }
 
-// visitPage calls visit for the first page of a sequence, applying the limits described for Scan.
-func visitPage(all iter.Seq2[string, Item], limit, maxBytes int, visit func(string, Item)) (next string, more bool) {
-	visited := 0
+// Scan calls visit for the first page of keys in r, in byte order or its reverse. If it stops early,
+// more is true and next is the first remaining key. The caller must not modify the values.
+func (items Items) Scan(r Range, reverse bool, p Paging, visit func(key string, it Item)) (next string, more bool) {
+	if reverse {
+		return p.visit(items.descending(r), visit)
+	}
+	return p.visit(items.ascending(r), visit)
+}
+
+// visit calls f for the first page of a sequence. Its results are the same as Scan's.
+func (p Paging) visit(all iter.Seq2[string, Item], f func(string, Item)) (next string, more bool) {
+	keys, bytes := 0, 0
 	for key, it := range all {
-		maxBytes -= len(key) + len(it.Value)
-		pageFull := visited >= limit || maxBytes < 0
-		if pageFull && visited > 0 {
+		if p.KeysOnly {
+			it.Value = nil
+		}
+
+		bytes += len(key) + len(it.Value)
+		pageFull := keys >= p.MaxKeys || bytes > p.MaxBytes
+		if pageFull && keys > 0 {
 			return strings.Clone(key), true // clone to avoid pinning the whole record
 		}
-		visited++
-		visit(key, it)
+		keys++
+		f(key, it)
 	}
 	return "", false
 }

@@ -13,7 +13,8 @@ import (
 
 // scan calls Items.Scan and returns the visited items as "key=value" strings.
 func scan(m *kv.Machine, prefix, start string, limit, maxBytes int) (got []string, next string, more bool) {
-	next, more = m.Items().Scan(prefix, start, limit, maxBytes, func(key string, it kv.Item) {
+	r := kv.Range{Key: prefix, IsPrefix: true, Start: start}
+	next, more = m.Items().Scan(r, false, kv.Paging{MaxKeys: limit, MaxBytes: maxBytes}, func(key string, it kv.Item) {
 		got = append(got, key+"="+string(it.Value))
 	})
 	return got, next, more
