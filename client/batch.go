@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/http/httptrace"
 	"runtime"
 	"slices"
@@ -98,9 +99,6 @@ func (rt *retrier) attemptInBatch(ctx context.Context) attemptResult {
 
 	call := &batchedCall{request: *r}
 	b.join(rt.client, rt.server, call)
-	if r.series != nil {
-		r.series.batchesDone = append(r.series.batchesDone, call.batch.done)
-	}
 
 	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
 	// one.
@@ -280,6 +278,7 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	case err == nil:
 		if err = b.format.split(resp, shared.calls); err == nil {
 			c.rotation.recordServed(shared.server, false)
+			c.pool.recordStored(shared.executed()...) // their callers may have left
 			return
 		}
 	case !isRetryable(resp.status) && !mayHaveExecuted(resp):
@@ -293,4 +292,15 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	for _, call := range shared.calls {
 		call.resp, call.err = resp, err
 	}
+}
+
+// executed returns the writes in an answered batch that succeeded.
+func (b *batch) executed() []writeID {
+	var writes []writeID
+	for _, call := range b.calls {
+		if call.isWrite && call.resp.status == http.StatusOK {
+			writes = append(writes, call.id)
+		}
+	}
+	return writes
 }

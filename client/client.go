@@ -18,6 +18,10 @@
 // comes first. If a write may have been executed anyway, the error also matches [ErrOutcomeUnknown].
 // Any other error from the cluster means that nothing was written.
 //
+// Once a write has failed or been cancelled, it cannot overwrite the writes that the client starts from
+// then on, even if it is still on its way. To ensure this, the next write to any of its keys may take
+// one more round trip.
+//
 // An error describes only its own call. If the context is done, the error matches the context's error
 // but not its cause (see [context.Cause]), which in an errgroup is the error of another call.
 //
@@ -44,6 +48,9 @@
 //
 // A write cannot be taken out of a batch that is being sent. If it is cancelled or times out by then,
 // it may still be executed along with the batch, and its error matches [ErrOutcomeUnknown].
+//
+// A delayed copy of the write that acquires a lock or registers a key can arrive after the key has been
+// deleted. It then creates the key again, for one TTL. It never replaces a value.
 //
 // A Client sends at most 64 reads and 64 writes that cannot be batched per round trip, or 640 of each
 // per second if the cluster is 100 ms away. For more than that, use several Clients.
@@ -133,6 +140,7 @@ type Client struct {
 	timeout     time.Duration
 	consistency Consistency
 	rotation    rotation
+	pool        *seriesPool
 	lastStreak  atomic.Pointer[streak] // set by Lock.Release
 
 	// The batchers are nil with a custom transport, which may depend on each call's context.
@@ -196,6 +204,7 @@ func New(cfg Config) (*Client, error) {
 	}
 
 	c.rotation.size = len(c.urls)
+	c.pool = poolFor(c.urls, c.token, cfg.Transport)
 	if cfg.Transport == nil {
 		c.reads, c.writes = newBatchers(c.consistency, len(c.urls))
 	}

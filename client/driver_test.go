@@ -178,6 +178,8 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 
 	case "put":
 		_, err = d.db.Put(ctx, key, value, 0)
+	case "put-in-background":
+		go func() { _, _ = d.db.Put(ctx, key, value, 0) }()
 	case "put-bytes":
 		_, err = d.db.Put(ctx, key, strings.Repeat("x", int(parseInt(value))), 0)
 	case "put-if":

@@ -22,7 +22,8 @@ var (
 	ErrUnavailable = errors.New("the cluster is unavailable")
 
 	// ErrOutcomeUnknown accompanies ErrUnavailable when the write may have been executed or may yet be.
-	// Read the key before retrying a write that must not happen twice.
+	// It cannot overwrite the same client's later writes, but it can follow a read. To retry a write that
+	// must not happen twice, read the key and pass its ETag to If.
 	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
 
 	// ErrLockHeld means that another client or goroutine holds the lock.
@@ -33,7 +34,11 @@ var (
 	ErrLockLost = errors.New("the lock was lost")
 )
 
-var errTooOld = errors.New("the position of the watch is too old")
+var (
+	errTooOld          = errors.New("the position of the watch is too old")
+	errKeyReused       = errors.New("the write's series has moved on")
+	errNoRoomForSeries = errors.New("the cluster has no room for a new series")
+)
 
 // Error is returned when a server rejects a request. Use [errors.As] to extract an *Error from the
 // errors that this package returns.
@@ -62,6 +67,10 @@ func (e *Error) Is(target error) bool {
 		return target == ErrConditionFailed
 	case "too_old":
 		return target == errTooOld
+	case "idempotency_key_reused":
+		return target == errKeyReused
+	case "deduplication_full", "idempotency_share_exceeded":
+		return target == errNoRoomForSeries
 	}
 	return false
 }

@@ -25,12 +25,14 @@ import (
 var leaderFaults = flag.Int("faults", 2, "number of leader kills and pauses in each test of them")
 
 // TestSharedClientSurvivesLeaderFaults kills and pauses leaders while 32 goroutines share a client.
-// It repeats each fault without batching, and logs the stalls of both for comparison.
+// It repeats each fault without batching, and logs the stalls of both for comparison. Some writes are
+// abandoned, and must not overtake later ones.
 func TestSharedClientSurvivesLeaderFaults(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{})
 	db := clientFor(t, client.Config{URLs: []string{c.Frontend}, Timeout: harness.WaitTimeout})
 	w := &sharedWorkload{t: t, db: db, start: time.Now(), adds: map[string]int{}}
+	w.order = newOrderChecker(t, db, c.Frontend)
 	unbatched := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{})
 
 	stalls := map[string][]time.Duration{}
@@ -47,6 +49,9 @@ func TestSharedClientSurvivesLeaderFaults(t *testing.T) {
 	}
 
 	w.checkHistory()
+	if err := w.order.wantLater(t.Context(), "ordered/"); err != nil {
+		t.Error(err)
+	}
 	checkBatched(t, batchedTraffic, "read")
 	checkBatched(t, batchedTraffic, "write")
 	for _, name := range slices.Sorted(maps.Keys(stalls)) {
@@ -86,6 +91,7 @@ type sharedWorkload struct {
 	t     *testing.T
 	db    *client.Client
 	start time.Time
+	order *orderChecker
 
 	mu      sync.Mutex
 	history []porcupine.Operation
@@ -113,7 +119,15 @@ func (w *sharedWorkload) runFault(ctx context.Context, c *harness.Cluster, fault
 					// Writes have resumed, so the old leader wakes up deposed, with stale requests.
 					leader.Signal(syscall.SIGCONT)
 				}
-				if err := w.readThenWrite(ctx); err != nil {
+
+				step := w.readThenWrite
+				switch n % 32 {
+				case 1:
+					step = w.order.checkDelayed
+				case 17:
+					step = w.order.checkCancelled
+				}
+				if err := step(ctx); err != nil {
 					w.t.Errorf("call failed during a leader %s: %v", fault, err)
 					return
 				}

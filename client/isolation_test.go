@@ -63,10 +63,11 @@ func TestSmallReadDoesNotWaitForManyLargeValues(t *testing.T) {
 }
 
 // The keys are rewritten in the order of cancellation, so the most recently used series is always
-// the wrong one. This test is not parallel, because other tests share the process-wide pool.
+// the wrong one.
 func TestCancelledWritesCannotOverwriteLaterWrites(t *testing.T) {
+	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
-	db, arrived, resume := f.gatedClient()
+	db, arrived, resume := f.bypassedClient()
 	var callers []caller
 	var cancels []context.CancelFunc
 	for _, key := range []string{"ok/put", "ok/txn", "ok/dir/a", "ok/unrelated"} {

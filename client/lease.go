@@ -68,20 +68,23 @@ func (l *lease) get(ctx context.Context, deadline time.Time) (it Item, queued bo
 	return items[0].item(), items[0].Queued, nil
 }
 
-// write executes a put or delete under the given conditions. A conditional write can join a batch,
-// and has an idempotency key only there. An unconditional one cannot, because a batch could replay
-// its ETag after an attempt without the key had replaced it.
-func (l *lease) write(ctx context.Context, deadline time.Time, op Op, conditions ...Op) ([]Result, error) {
-	r, ops := l.newRequest(deadline), append(conditions, op)
-	if len(conditions) == 0 {
-		return l.client.transact(ctx, r, ops...)
+// write executes a put or delete if the key has the given ETag. It can join a batch, and has an
+// idempotency key only there.
+func (l *lease) write(ctx context.Context, deadline time.Time, op Op, etag uint64) ([]Result, error) {
+	r, pool := l.newRequest(deadline), l.client.pool
+
+	// Renewals and releases must not depend on closing, which a full deduplication table can prevent.
+	if op.name == "put" {
+		keys := []keySpan{{key: l.key}}
+		if err := l.client.closeAbandoned(ctx, &r, pool.conflicts(keys), keys); err != nil {
+			return nil, err
+		}
 	}
 
-	r.batcher, r.series = l.client.writes, idleSeries.get(ops)
-	r.batchKey = r.series.nextKey()
-	results, err := l.client.transact(ctx, r, ops...)
-	idleSeries.put(r.series, ops, err)
-	return results, err
+	r.id, _ = pool.begin(nil, nil)
+	defer pool.release(r.id)
+	r.batcher, r.batchKey = l.client.writes, r.id.newKey()
+	return l.client.transact(ctx, r, If(l.key, etag), op)
 }
 
 // firstWriteDeadline returns the deadline for the write that acquires the key. It is capped at half
@@ -90,10 +93,11 @@ func (l *lease) firstWriteDeadline(deadline time.Time) time.Time {
 	return time.Now().Add(min(l.ttl/2, time.Until(deadline)))
 }
 
-// put writes the key if the conditions are met.
-func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) error {
+// put writes the key if it has the given ETag, or is absent if that is 0. The condition keeps a delayed
+// copy from replacing a later value.
+func (l *lease) put(ctx context.Context, deadline time.Time, etag uint64) error {
 	sent := time.Now()
-	results, err := l.write(ctx, l.firstWriteDeadline(deadline), Put(l.key, l.value, l.ttl), conditions...)
+	results, err := l.write(ctx, l.firstWriteDeadline(deadline), Put(l.key, l.value, l.ttl), etag)
 	if err != nil {
 		// A retried put fails its condition if the first attempt was executed.
 		l.inDoubt = l.inDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
@@ -175,7 +179,7 @@ func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 		return false, errLeaseLost
 	}
 
-	_, err = l.write(ctx, deadline, Delete(l.key), If(l.key, it.ETag))
+	_, err = l.write(ctx, deadline, Delete(l.key), it.ETag)
 	if errors.Is(err, ErrConditionFailed) {
 		return true, nil
 	}

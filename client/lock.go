@@ -149,7 +149,7 @@ func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout t
 			backoff *= 2
 			continue
 		case it.ETag == 0:
-			err = l.put(graceCtx, deadline, IfAbsent(l.key))
+			err = l.put(graceCtx, deadline, 0)
 		case it.Value == l.value: // our put succeeded, but its response was lost
 			err = l.adopt(ctx, deadline, it.ETag)
 		default:

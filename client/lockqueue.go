@@ -68,7 +68,7 @@ func (l *lease) acquireInTurn(ctx, graceCtx context.Context, place *queuePlace) 
 	}
 
 	start := time.Now()
-	err = l.put(graceCtx, start.Add(defaultTimeout), IfAbsent(l.key))
+	err = l.put(graceCtx, start.Add(defaultTimeout), 0)
 	if errors.Is(err, ErrConditionFailed) || errors.Is(err, ErrUnavailable) {
 		place.claim = 2 * time.Since(start).Round(time.Millisecond)
 		return false, nil

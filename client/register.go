@@ -28,11 +28,6 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 		return nil, err
 	}
 
-	// Without read permission, the put would succeed but every renewal would fail.
-	if _, err := c.get(ctx, request{retryForever: true}, Linearizable, key); err != nil {
-		return nil, err
-	}
-
 	graceCtx, cancel := l.withGracePeriod(ctx)
 	defer cancel()
 	if err := l.register(ctx, graceCtx); err != nil {
@@ -54,7 +49,7 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 func (l *lease) register(ctx, graceCtx context.Context) error {
 	lastWarning := time.Now()
 	for ctx.Err() == nil {
-		err := l.put(graceCtx, time.Now().Add(defaultTimeout))
+		err := l.replace(ctx, graceCtx, time.Now().Add(defaultTimeout))
 		if ctx.Err() == nil && !errors.Is(err, ErrUnavailable) {
 			return err
 		}
@@ -62,6 +57,25 @@ func (l *lease) register(ctx, graceCtx context.Context) error {
 		sleep(ctx, outageBackoff)
 	}
 	return ctx.Err()
+}
+
+// replace writes the key, whatever its current value.
+func (l *lease) replace(ctx, graceCtx context.Context, deadline time.Time) error {
+	for {
+		it, _, err := l.get(ctx, deadline)
+		if err != nil {
+			return err
+		}
+
+		if l.inDoubt && it.ETag != 0 && it.Value == l.value { // the response to our put was lost
+			err = l.adopt(ctx, deadline, it.ETag)
+		} else {
+			err = l.put(graceCtx, deadline, it.ETag)
+		}
+		if !errors.Is(err, ErrConditionFailed) {
+			return err
+		}
+	}
 }
 
 // keepRegistered renews a newly written key and rewrites it whenever it is lost. It deletes the key

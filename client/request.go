@@ -42,9 +42,10 @@ type request struct {
 	path           string // includes the query string
 	body           string // JSON if the method is POST
 	isWrite        bool
+	isNoop         bool    // a write that changes nothing, so its outcome is never in doubt
 	isRenewal      bool    // must never wait for other calls
 	idempotencyKey string  // optional; shared by all attempts
-	series         *series // the series that generated idempotencyKey or batchKey, if any
+	id             writeID // the source of idempotencyKey or batchKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
 	// Timeout settings. Defaults are applied by withTimeouts.

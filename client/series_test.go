@@ -73,9 +73,8 @@ func writesReuseSeries(f *fixture) {
 	}
 
 	c.want("get @n", fmt.Sprint(count))
-	// The limit is generous because the Go scenarios run in parallel and share one pool of series.
-	if len(records) > count/2 {
-		f.t.Errorf("%d writes used %d deduplication records, want at most %d", count, len(records), count/2)
+	if len(records) != 1 {
+		f.t.Errorf("%d writes used %d deduplication records, want 1", count, len(records))
 	}
 }
 

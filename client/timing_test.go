@@ -280,7 +280,7 @@ func TestClientStaysOnHealthyServerDespiteShortTimeouts(t *testing.T) {
 				})
 
 				start := time.Now()
-				if err := db.Delete(t.Context(), "a"); err != nil {
+				if err := db.Delete(t.Context(), "b"); err != nil {
 					t.Fatalf("Delete failed after earlier calls hit their %v timeout: %v", limit, err)
 				}
 				if took := time.Since(start); took != latency {

@@ -132,32 +132,43 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 // conditions. [ErrOutcomeUnknown] means that the writes may have been executed. Any other
 // [ErrUnavailable] or [Error] means that nothing was written.
 //
+// Once Do has returned or ctx is cancelled, the write cannot overtake any write to the same keys that
+// the client starts from then on.
+//
 // For bulk imports, pass hundreds of writes to each call. This uses far less CPU time per write than
 // calling [Client.Put] for each one.
-func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
-	s := idleSeries.get(ops)
-	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey(), series: s, batcher: c.writes}, ops...)
-	idleSeries.put(s, ops, err)
+func (c *Client) Do(ctx context.Context, ops ...Op) (results []Result, err error) {
+	var keys []keySpan
+	for _, op := range ops {
+		switch op.name {
+		case "":
+			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
+		case "key":
+		default:
+			keys = append(keys, keySpan{op.key, op.name == "delete_prefix"})
+		}
+	}
+
+	err = c.writeInOrder(ctx, keys, func(r request) (err error) {
+		r.batcher = c.writes
+		results, err = c.transact(ctx, r, ops...)
+		return err
+	})
 	return results, err
 }
 
-// DoJSON is like [Client.Do], but takes the transaction and returns the response in the JSON format
-// of POST /kv/txn; see docs/reference/api.md. It also returns the response with [ErrConditionFailed].
-func (c *Client) DoJSON(ctx context.Context, txn []byte) ([]byte, error) {
-	s := idleSeries.get(nil)
-	resp, err := c.send(ctx, request{
-		method: http.MethodPost, path: "/kv/txn", body: string(txn),
-		isWrite: true, idempotencyKey: s.nextKey(), series: s,
-	})
-	idleSeries.put(s, nil, err)
+// writeInOrder calls send with a request that has its own idempotency key, once no abandoned write to
+// any of the keys can overtake it.
+func (c *Client) writeInOrder(ctx context.Context, keys []keySpan, send func(request) error) (err error) {
+	id, pending := c.pool.begin(keys, ctx.Done())
+	err = ErrOutcomeUnknown // in case a custom transport panics
+	defer func() { c.pool.end(id, keys, err) }()
 
-	if err != nil && !errors.Is(err, ErrConditionFailed) {
-		return nil, err
+	r := request{isWrite: true, id: id, idempotencyKey: id.newKey()}
+	if err := c.closeAbandoned(ctx, &r, pending, keys); err != nil {
+		return err
 	}
-	if !resp.fromDengine() {
-		return nil, unexpectedResponse("no Dengine-Index header")
-	}
-	return resp.body, err
+	return send(r)
 }
 
 // isPlain reports whether op can be sent as a plain PUT or DELETE. Proxies may rewrite or reject
@@ -201,12 +212,9 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 	var conditions, writes []string
 	var keys []string // one per write
 	for _, op := range ops {
-		switch op.name {
-		case "":
-			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
-		case "key":
+		if op.name == "key" {
 			conditions = append(conditions, op.encode())
-		default:
+		} else {
 			writes = append(writes, op.encode())
 			keys = append(keys, op.key)
 		}

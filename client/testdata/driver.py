@@ -139,6 +139,8 @@ def run(verb, key="", value="", extra=""):
             return "interrupted"
     elif verb == "put":
         db.put(key, value, ttl=0)
+    elif verb == "put-in-background":
+        concurrent.futures.ThreadPoolExecutor(1).submit(db.put, key, value)
     elif verb == "put-bytes":
         db.put(key, "x" * int(value))
     elif verb == "wait-together":

@@ -16,10 +16,10 @@ from ._connection import Server
 from ._errors import Unavailable
 from ._lease import Lease
 from ._lock import Lock, Registration
-from ._series import next_key
 from ._stop import Stop, Stopped
 from ._values import Data, Duration, Item, to_bytes, to_int, to_item, to_key, to_seconds, to_timeout
 from ._watch import Watch
+from ._writes import transact
 
 
 class Client:
@@ -132,9 +132,11 @@ class Client:
 
         Raises ConditionFailed if any checks fail, and lists them in its failed attribute. OutcomeUnknown
         means that the writes may have been executed. Any other Error means that nothing was written.
+
+        A write that has an unknown outcome or is interrupted is executed before the client's later writes
+        to the same keys, or not at all.
         """
-        with next_key() as key:
-            return self._cluster.transact(writes, checks, Limits(), {"Idempotency-Key": key})
+        return transact(self._cluster, writes, checks)
 
     def list(self, prefix: Data = "") -> Iterator[Item]:
         """Yields all keys with the given prefix, in byte order.
@@ -249,8 +251,7 @@ class Client:
         lease = Lease(self._cluster, key, value, ttl)
         deadline = time.monotonic() + min(self._cluster.timeout, lease.ttl)
         try:
-            lease.get(deadline)  # without read permission, every renewal would fail
-            lease.put(deadline)
+            lease.replace(deadline)
         except Unavailable as error:
             log.warning("cannot register %r, retrying: %s", lease.key, error)
 

@@ -44,5 +44,6 @@ class Unavailable(Error):
 class OutcomeUnknown(Unavailable):
     """The write may have been executed or may yet be.
 
-    Read the key before retrying a write that must not happen twice.
+    It cannot overwrite the same client's later writes, but it can follow a read. To retry a write that must
+    not happen twice, read the key and make the write conditional on its ETag.
     """

@@ -11,7 +11,8 @@ from typing import Any, Mapping
 from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
 from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
-from ._values import Data, Duration, Item, to_bytes, to_item, to_key, to_seconds
+from ._values import Data, Duration, Item, encode_txn, to_bytes, to_item, to_key, to_seconds
+from ._writes import close_abandoned
 
 # Fractions of the TTL, measured from when the last renewal was first sent.
 RENEW_FRACTION = 0.33
@@ -69,6 +70,11 @@ class Lease:
         """Returns limits that are short enough for a renewal to fail over from a hung server."""
         return Limits(deadline=deadline, stop=stop, max_progress_limit=min(self.ttl / 6, MAX_PROGRESS_LIMIT))
 
+    def _write(self, write: Mapping[str, Any], etag: int, deadline: float, stop: Stop = NEVER) -> list[dict[str, int]]:
+        """Executes a write if the key has the given ETag, or is absent if that is 0."""
+        txn = encode_txn([write], [{"key": self.key, "etag": etag}])
+        return self._cluster.send_txn(txn, self._limits(deadline, stop), {})
+
     def _first_write_deadline(self, deadline: float) -> float:
         """Caps the deadline for acquiring the key at half of the TTL, to leave time to renew it."""
         return min(deadline, time.monotonic() + self.ttl / 2)
@@ -80,15 +86,30 @@ class Lease:
             return item if item.etag else None, bool(fields.get("queued"))
         return None, False
 
+    def replace(self, deadline: float) -> None:
+        """Writes the key, whatever its current value."""
+        while True:
+            item, _ = self.get(deadline)
+            with contextlib.suppress(ConditionFailed):
+                if self._in_doubt and item and item.value == self._value:  # the response to our put was lost
+                    self._adopt(item, deadline)
+                else:
+                    self._put(deadline, item.etag if item else 0)
+                return
+
     @uninterruptible()  # an abandoned put could be executed after the cleanup
-    def put(self, deadline: float, *checks: Mapping[str, Any]) -> None:
+    def _put(self, deadline: float, etag: int) -> None:
+        """Writes the key. The check of its ETag keeps a delayed copy from replacing a later value."""
+        # Renewals and releases must not depend on closing, which a full deduplication table can prevent.
+        close_abandoned(self._cluster, to_bytes(self.key), self._limits(deadline))
+
         sent = time.monotonic()
         was_in_doubt = self._in_doubt
         self._in_doubt = True
 
         write = {"put": self.key, "value": self._value, "ttl": self.ttl}
         try:
-            results = self._cluster.transact([write], checks, self._limits(self._first_write_deadline(deadline)))
+            results = self._write(write, etag, self._first_write_deadline(deadline))
         except Error as error:
             # A retried put fails its check if the first attempt was executed.
             self._in_doubt = was_in_doubt or isinstance(error, (OutcomeUnknown, ConditionFailed))
@@ -203,27 +224,28 @@ class Lease:
         """Creates the key, or adopts the one written by an earlier put whose response was lost."""
         deadline = min(deadline, max(stop.deadline, self.cleanup_deadline()))
         if existing:
-            self.etag = existing.etag
-            self._renewed_at = self._touch(self._first_write_deadline(deadline), NEVER)
+            self._adopt(existing, deadline)
             return
 
-        check = {"key": self.key, "exists": False}
         try:
-            self.put(deadline, check)
+            self._put(deadline, 0)
         except Error:
             raise
         except BaseException:  # such as KeyboardInterrupt
             # The put can still be executed. Once a retry gets a definitive response, abandon will find
             # the key.
             with contextlib.suppress(Error):
-                self.put(self.cleanup_deadline(), check)
+                self._put(self.cleanup_deadline(), 0)
             raise
+
+    def _adopt(self, item: Item, deadline: float) -> None:
+        self.etag = item.etag
+        self._renewed_at = self._touch(self._first_write_deadline(deadline), NEVER)
 
     def _touch(self, deadline: float, stop: Stop) -> float:
         """Resets the TTL if the key still has our ETag. Returns the earliest time at which the new TTL can have started."""
         sent = time.monotonic()
-        check = {"key": self.key, "etag": self.etag}
-        self._cluster.transact([{"touch": self.key, "ttl": self.ttl}], [check], self._limits(deadline, stop))
+        self._write({"touch": self.key, "ttl": self.ttl}, self.etag, deadline, stop)
         return sent
 
     def keep_alive(self) -> str:
@@ -263,7 +285,7 @@ class Lease:
             return False
 
         with contextlib.suppress(ConditionFailed):
-            self._cluster.transact([{"delete": self.key}], [{"key": self.key, "etag": item.etag}], self._limits(deadline))
+            self._write({"delete": self.key}, item.etag, deadline)
         return True
 
     @uninterruptible()

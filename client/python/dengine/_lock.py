@@ -120,7 +120,7 @@ class Registration:
 
         while not lease.stop.is_set():
             try:
-                lease.put(time.monotonic() + DEFAULT_TIMEOUT)
+                lease.replace(time.monotonic() + DEFAULT_TIMEOUT)
                 lease.keep_alive()
             except Error as error:
                 log.warning("cannot register %r, retrying: %s", lease.key, error)

@@ -7,7 +7,7 @@ import math
 import os
 import threading
 import time
-from typing import Iterator
+from typing import Callable, Iterator
 
 
 class Stopped(Exception):
@@ -24,7 +24,7 @@ class Interrupted(BaseException):
 class Caller(threading.local):
     """The limits that an asyncio task places on the current thread's call."""
 
-    cancelled: threading.Event | None = None  # once set, the next Stop.check raises Interrupted
+    cancelled: Callable[[], bool] | None = None  # once this is true, the next Stop.check raises Interrupted
     deadline = math.inf  # caps the client's timeout, for a call that had to wait for a thread
 
 
@@ -43,7 +43,7 @@ def uninterruptible() -> Iterator[None]:
 
 
 def _check_interrupt() -> None:
-    if caller.cancelled and caller.cancelled.is_set():
+    if caller.cancelled and caller.cancelled():
         caller.cancelled = None
         raise Interrupted
 

@@ -26,20 +26,23 @@ class Call(Generic[_T]):
     """A blocking function that runs in a Pool."""
 
     def __init__(self, function: Callable[[], _T]):
-        self.started = False
         self._function = function
-        self._cancelled = threading.Event()
         self.future: concurrent.futures.Future[_T] = concurrent.futures.Future()
         self.future.set_running_or_notify_cancel()  # keeps asyncio from cancelling the future
+        self._waiter: asyncio.Future[_T] | None = None
+        self._interrupted = False
+
+    def _is_cancelled(self) -> bool:
+        # Task.cancel cancels the waiter immediately, whereas the task only finds out when it next runs.
+        return self._interrupted or (self._waiter is not None and self._waiter.cancelled())
 
     def run(self) -> None:
         """Runs the function in the current thread, unless the call has already been interrupted."""
-        self.started = True
-        if self._cancelled.is_set():
+        if self._is_cancelled():
             self.future.set_exception(Interrupted())
             return
 
-        caller.cancelled = self._cancelled
+        caller.cancelled = self._is_cancelled
         try:
             self.future.set_result(self._function())
         except BaseException as error:
@@ -48,9 +51,10 @@ class Call(Generic[_T]):
     async def result(self) -> _T:
         """Waits for the result. If the task is cancelled, this interrupts the function without waiting for it."""
         try:
-            return await asyncio.wrap_future(self.future)
+            self._waiter = asyncio.wrap_future(self.future)
+            return await self._waiter
         except asyncio.CancelledError:
-            self._cancelled.set()
+            self._interrupted = True
             raise
 
 
@@ -123,17 +127,17 @@ async def clean_up(function: Callable[[], None], cancelled: bool) -> None:
     _cleanups.add(future)
     future.add_done_callback(_cleanups.discard)
     if cancelled:
-        await wait_briefly(future)
+        await _wait_briefly(future)
         return
 
     try:
         await asyncio.wrap_future(future)
     except asyncio.CancelledError:
-        await wait_briefly(future)
+        await _wait_briefly(future)
         raise
 
 
-async def wait_briefly(future: concurrent.futures.Future[Any]) -> None:
+async def _wait_briefly(future: concurrent.futures.Future[Any]) -> None:
     """Waits for a future for up to _CLEANUP_WAIT, and ignores its result."""
     waiter = asyncio.wrap_future(future)
     try:

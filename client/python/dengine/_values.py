@@ -6,7 +6,7 @@ import base64
 import datetime
 import json
 import math
-from typing import Any, Mapping, NamedTuple, Union
+from typing import Any, Iterable, Mapping, NamedTuple, Union
 
 Data = Union[str, bytes, bytearray, memoryview]
 Duration = Union[float, datetime.timedelta]
@@ -106,6 +106,10 @@ def encode_check(check: Mapping[str, Any]) -> dict[str, Any]:
         if name not in ("key", "etag", "exists"):
             raise ValueError(f"a check cannot have the field {name!r}: want 'key' with either 'etag' or 'exists'")
     return encoded
+
+
+def encode_txn(writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    return {"if": [encode_check(c) for c in checks], "then": [encode_op(w) for w in writes]}
 
 
 def to_item(fields: Mapping[str, Any]) -> Item:

@@ -9,7 +9,8 @@ It has the same calls, arguments and errors as dengine.Client, which documents t
 package's own threads, so they neither block the event loop nor use its default executor.
 
 Cancelling a task stops its call. A cancelled write may still be executed, but never more than once, and
-the task waits up to a second for it to finish. A cancelled task does not leave a lock or registration behind.
+never after the client's later writes to the same keys. A cancelled task does not leave a lock or registration
+behind.
 """
 
 from __future__ import annotations
@@ -27,7 +28,6 @@ from typing import Any, AsyncIterator, Callable, Iterable, Literal, Mapping, Typ
 from . import _client, _lock, _watch
 from ._cluster import DEFAULT_TIMEOUT
 from ._errors import Unavailable
-from ._ordering import Keys, settle, wait_for_cancelled
 from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
 from ._values import Data, Duration, Item, to_bytes, to_seconds, to_timeout
@@ -57,11 +57,8 @@ class Client:
         self._pool = Pool(_MAX_CONCURRENT_CALLS)
         self._gates: weakref.WeakValueDictionary[object, asyncio.Lock] = weakref.WeakValueDictionary()
 
-    async def _run(self, function: Callable[[], _T], *writes: Mapping[str, Any]) -> _T:
-        """Runs a call once a thread is free. The wait counts towards the timeout.
-
-        writes lists the keys that the call changes, in the format of txn.
-        """
+    async def _run(self, function: Callable[[], _T]) -> _T:
+        """Runs a call once a thread is free. The wait counts towards the timeout."""
         deadline = time.monotonic() + self._timeout
 
         def run_in_time() -> _T:
@@ -71,18 +68,7 @@ class Client:
             caller.deadline = deadline
             return function()
 
-        if not writes:
-            return await self._pool.submit(run_in_time).result()
-
-        keys = Keys(writes)
-        await wait_for_cancelled(keys)
-        call = self._pool.submit(run_in_time)
-        try:
-            return await call.result()
-        except asyncio.CancelledError:
-            if call.started:
-                await settle(call.future, keys)
-            raise
+        return await self._pool.submit(run_in_time).result()
 
     async def get(self, key: Data) -> Item | None:
         """Returns the item for a key, or None if the key does not exist."""
@@ -95,24 +81,24 @@ class Client:
     async def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None,
                   if_absent: bool = False) -> int:
         """Stores a value and returns its ETag."""
-        return await self._run(lambda: self._db.put(key, value, ttl, etag, if_absent), {"put": key})
+        return await self._run(lambda: self._db.put(key, value, ttl, etag, if_absent))
 
     async def add(self, key: Data, by: int = 1, ttl: Duration | None = None) -> int:
         """Adds to a key's decimal value and returns the sum."""
-        return await self._run(lambda: self._db.add(key, by, ttl), {"add": key})
+        return await self._run(lambda: self._db.add(key, by, ttl))
 
     async def delete(self, key: Data, etag: int | None = None) -> None:
         """Removes a key if it exists."""
-        await self._run(lambda: self._db.delete(key, etag), {"delete": key})
+        await self._run(lambda: self._db.delete(key, etag))
 
     async def delete_prefix(self, prefix: Data) -> int:
         """Atomically removes all keys with a prefix and returns how many there were."""
-        return await self._run(lambda: self._db.delete_prefix(prefix), {"delete_prefix": prefix})
+        return await self._run(lambda: self._db.delete_prefix(prefix))
 
     async def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
         """Executes the writes in order, atomically and exactly once, if all checks pass."""
         writes = tuple(writes)
-        return await self._run(lambda: self._db.txn(writes, *checks), *writes)
+        return await self._run(lambda: self._db.txn(writes, *checks))
 
     async def list(self, prefix: Data = "") -> AsyncIterator[Item]:
         """Yields all keys with the given prefix, in byte order. Use it with async for."""
