@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"net/url"
 	"time"
 
@@ -111,6 +112,14 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 	isLargeTxn := body.size > maxSmallTxn && bytes.HasPrefix(head.Target, []byte(protocol.PathTxn))
 	p.needsAck = isRoute || isLargeTxn
 	return p
+}
+
+// acceptsStaleData reports whether a read of the node API asks for eventual consistency. It is not part of
+// the plan, because it matters only while no node is ready.
+func acceptsStaleData(head *http1.Head) bool {
+	_, query, _ := bytes.Cut(head.Target, []byte("?"))
+	values, _ := url.ParseQuery(string(query)) // leave validation to the node
+	return cmp.Or(values.Get("consistency"), string(head.Get(protocol.HeaderConsistency))) == "eventual"
 }
 
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.

@@ -25,6 +25,8 @@ var (
 //
 // A long poll is a node API read that blocks until something changes. If it fails over, the next node
 // waits only for the time that remains.
+//
+// While no node is ready, a read that accepts stale data is offered once to each node that is running.
 type readPolicy struct {
 	proxy   *Proxy
 	req     *request
@@ -36,6 +38,10 @@ type readPolicy struct {
 	triedBuf   [4]*routing.Backend
 	triedSince time.Time // when tried was last reset
 	isCounted  bool      // in Proxy.keyReads
+
+	isStaleAttempt bool               // the last attempt started while no node was ready
+	triedStale     []*routing.Backend // backends tried while they were not ready
+	waitedStale    time.Duration      // time spent on those attempts, which counts as held
 
 	heldEarlier  time.Duration // time that a long poll was held during earlier outages
 	cutPollShort bool          // shutting down, so the long poll must return immediately
@@ -59,12 +65,25 @@ func (p *readPolicy) pick(view *routing.View) *routing.Backend {
 
 // takeTurn picks a reader and advances the round robin.
 func (p *readPolicy) takeTurn(view *routing.View) *routing.Backend {
-	return view.PickReader(p.req.api, p.proxy.Registry.RoundRobin.Next(p.runLength(view)), p.tried)
+	return p.pickReader(view, p.proxy.Registry.RoundRobin.Next(p.runLength(view)))
+}
+
+// pickReader returns an untried backend that could serve the read, or nil if there is none.
+func (p *readPolicy) pickReader(view *routing.View, turn uint64) *routing.Backend {
+	if p.needsStaleReader(view) {
+		return view.ForStaleReads().PickReader(p.req.api, turn, p.triedStale)
+	}
+	return view.PickReader(p.req.api, turn, p.tried)
+}
+
+// needsStaleReader reports whether no node is ready, but the read does not need one that is.
+func (p *readPolicy) needsStaleReader(view *routing.View) bool {
+	return len(view.Readers) == 0 && p.req.target == upstream.NodeAPI && acceptsStaleData(&p.req.out.Client.Head)
 }
 
 // pickAlternative returns a reader on which a failed read can be retried immediately, if there is one.
 func (p *readPolicy) pickAlternative(view *routing.View) *routing.Backend {
-	return view.PickReader(p.req.api, p.proxy.Registry.RoundRobin.Current(), p.tried)
+	return p.pickReader(view, p.proxy.Registry.RoundRobin.Current())
 }
 
 // runLength returns how many consecutive reads to send to the same node. Back-to-back key reads on
@@ -80,14 +99,14 @@ func (p *readPolicy) runLength(view *routing.View) int {
 // hasOtherReader reports whether there is an untried backend that could serve the read. Hung
 // backends do not count, or the read would be executed by every node when all of them are slow.
 func (p *readPolicy) hasOtherReader(view *routing.View) bool {
-	other := view.PickReader(p.req.api, 0, p.tried)
+	other := p.pickReader(view, 0)
 	return other != nil && !other.Outlier.Hung()
 }
 
 // holdUntil doesn't count the time spent in backends towards the hold timeout. Connection attempts do
 // count, and may have used it up.
 func (p *readPolicy) holdUntil(now time.Time) (time.Time, bool) {
-	remaining := p.req.holdTimeout - (p.waiter.held - p.heldEarlier)
+	remaining := p.req.holdTimeout - (p.waiter.held - p.heldEarlier) - p.waitedStale
 	return earlier(p.deadline, now.Add(remaining)), remaining >= 0
 }
 
@@ -106,11 +125,17 @@ func (p *readPolicy) pickHeld(view *routing.View, now time.Time) (*routing.Backe
 
 func (p *readPolicy) begin(backend *routing.Backend) (upstream.Order, waitResult) {
 	p.tried = append(p.tried, backend)
+	view := p.proxy.Registry.View()
+	p.isStaleAttempt = p.needsStaleReader(view)
+	if p.isStaleAttempt {
+		p.triedStale = append(p.triedStale, backend)
+	}
+
 	settings := p.req.settings
 	order := upstream.Order{Backend: backend, Start: time.Now(), Deadline: p.deadline, ConnectTimeout: settings.ConnectTimeout}
 
 	// If another node could serve the read, a slow dial is given no more time than an unresponsive node.
-	if p.req.target == upstream.NodeAPI && p.hasOtherReader(p.proxy.Registry.View()) {
+	if p.req.target == upstream.NodeAPI && p.hasOtherReader(view) {
 		order.ConnectTimeout = min(settings.ConnectTimeout, settings.ReadAttemptTimeout)
 	}
 	if p.req.canMux {
@@ -151,8 +176,13 @@ func (p *readPolicy) Abandon(pending upstream.Pending) error {
 // checkBackend returns an error if a read that is pending on a node should fail over.
 func (p *readPolicy) checkBackend(pending upstream.Pending) error {
 	backend := pending.Backend
+	view := pending.View
+	if p.needsStaleReader(view) {
+		view = view.ForStaleReads()
+	}
+
 	read := retry.PendingRead{
-		Unusable:       pending.View.ShouldMoveRead(backend),
+		Unusable:       view.ShouldMoveRead(backend),
 		Receiving:      pending.Receiving,
 		HasAlternative: p.hasOtherReader(pending.View),
 		Age:            pending.Age,
@@ -204,8 +234,12 @@ func (p *readPolicy) next(result upstream.Result) retry.Verdict {
 	// exception is an overload, which retrying would make worse.
 	view := p.proxy.Registry.View()
 	rejected := result.Unavailable || (result.Status == fasthttp.StatusGone && p.req.target == upstream.NodeAPI)
-	if rejected && result.Code != protocol.CodeOverloaded && !view.HasStableLeaderSince(p.triedSince) {
+	unstable := p.isStaleAttempt || !view.HasStableLeaderSince(p.triedSince)
+	if rejected && result.Code != protocol.CodeOverloaded && unstable {
 		result.Unready = true
+	}
+	if p.isStaleAttempt && result.Kind != retry.Unreachable { // the waiter counts connection attempts
+		p.waitedStale += time.Since(result.Start)
 	}
 	p.resetPollRetries(&result)
 

@@ -50,7 +50,7 @@ func (r *Registry) excludeUnprotected(nodes []Node) {
 		}
 
 		routesOK := routesArePublic || !n.Routes
-		isCandidate := n.Ready || n.Primary || n.Deduplicates
+		isCandidate := n.Ready || n.Primary || n.Deduplicates || n.mayServeStaleReads()
 		if !isCandidate || n.Tokens || (kvIsPublic && routesOK) {
 			continue
 		}
@@ -66,6 +66,7 @@ func (r *Registry) excludeUnprotected(nodes []Node) {
 			n.unprotectedLeader = n.Primary
 		}
 		n.Ready, n.Primary, n.Deduplicates = false, false, false
+		n.mayBeUnprotected = true
 	}
 }
 
