@@ -27,7 +27,10 @@ type takeover struct {
 	release   func()
 }
 
-const noAnswer = 0
+const (
+	noAnswer = 0  // close the connection
+	frozen   = -1 // keep the check waiting
+)
 
 // streamStarts holds what the old leader sends for some paths before it holds the request.
 var streamStarts = map[string]string{
@@ -35,7 +38,7 @@ var streamStarts = map[string]string{
 	"/socket": "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello",
 }
 
-func startTakeover(t *testing.T) *takeover {
+func startTakeover(t *testing.T, options ...func(*lb.Config)) *takeover {
 	t.Helper()
 	released := make(chan struct{})
 	s := &takeover{release: sync.OnceFunc(func() { close(released) })}
@@ -45,7 +48,10 @@ func startTakeover(t *testing.T) *takeover {
 	health := func(status *atomic.Int64) string {
 		return startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
 			code := int(status.Load())
-			if code == noAnswer {
+			if code == frozen {
+				<-released
+			}
+			if code == noAnswer || code == frozen {
 				_ = ctx.Conn().Close()
 			}
 			ctx.SetStatusCode(code)
@@ -71,6 +77,9 @@ func startTakeover(t *testing.T) *takeover {
 	}
 	lb.Tune(&cfg).StrandedTimeout = time.Millisecond
 	lb.Tune(&cfg).MaxBufferedBody = 1024
+	for _, option := range options {
+		option(&cfg)
+	}
 	s.testBalancer = startBalancer(t, cfg)
 	t.Cleanup(s.release)
 	s.waitForView(t, 1, "old")
@@ -120,6 +129,20 @@ func TestWriteReturns504WhenHungLeaderIsReplaced(t *testing.T) {
 			checkUnknownOutcome(t, resp.status, resp.header)
 		})
 	}
+}
+
+func TestWriteLeavesFrozenLeaderAsSoonAsItIsReplaced(t *testing.T) {
+	t.Parallel()
+	s := startTakeover(t, func(cfg *lb.Config) {
+		lb.Tune(cfg).StrandedTimeout = time.Hour
+		cfg.BackendTimeout = time.Hour
+		cfg.Checks.Timeout = time.Second
+	})
+	pending := doAsync(client(t), "PUT", s.url("/a"), "x")
+	s.replaceLeader(t, frozen)
+
+	resp := await(t, pending)
+	checkUnknownOutcome(t, resp.status, resp.header)
 }
 
 func TestUploadReturns504WhenHungLeaderIsReplaced(t *testing.T) {

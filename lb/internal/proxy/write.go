@@ -145,8 +145,14 @@ func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResul
 	return order, waitReady
 }
 
-// Abandon implements upstream.Watcher.
+// Abandon implements upstream.Watcher. It only concerns app requests, because a change of leader aborts
+// numbered writes by itself.
 func (p *writePolicy) Abandon(pending upstream.Pending) error {
+	sentAt := pending.Now.Add(-pending.Age)
+	if p.req.target != upstream.NodeAPI && pending.View.IsFrozenAndReplaced(pending.Backend, sentAt) {
+		return upstream.ErrStranded
+	}
+
 	leader := pending.View.Leader()
 	if isStranded(p.req, pending) && leader != nil && leader != pending.Backend {
 		return upstream.ErrStranded

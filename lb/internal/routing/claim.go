@@ -1,8 +1,12 @@
 package routing
 
 import (
+	"context"
 	"errors"
+	"os"
 	"slices"
+	"syscall"
+	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 )
@@ -16,6 +20,10 @@ import (
 func (be *Backend) updateClaim(o healthcheck.Observation) {
 	if !o.Report.Primary && reportsRole(o) {
 		be.claim = 0
+		be.claimingSince = time.Time{}
+	}
+	if o.Report.Primary && be.claimingSince.IsZero() {
+		be.claimingSince = time.Now()
 	}
 
 	last := be.observation
@@ -32,6 +40,24 @@ func (be *Backend) updateClaim(o healthcheck.Observation) {
 // reportsRole reports whether the backend said which role it has, even if it has none.
 func reportsRole(o healthcheck.Observation) bool {
 	return o.Up || errors.As(o.Err, new(healthcheck.NoRoleError))
+}
+
+// IsFrozenAndReplaced reports whether be's checks are timing out and the leader is another backend that
+// began to claim the lead after t, when be was still the leader. An older claim proves nothing: it also wins
+// while a single-threaded leader is too busy to answer its checks.
+func (v *View) IsFrozenAndReplaced(be *Backend, t time.Time) bool {
+	i := slices.IndexFunc(v.Nodes, func(n Node) bool { return n.Backend == be })
+	if i < 0 || v.LeaderIndex < 0 || v.LeaderIndex == i {
+		return false
+	}
+	return v.Nodes[i].timedOut && v.Nodes[v.LeaderIndex].claimingSince.After(t)
+}
+
+// isTimeout reports whether a check failed because the backend, or its whole host, was silent. A server
+// that is shutting down gracefully refuses or resets its checks instead.
+func isTimeout(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
+		errors.Is(err, syscall.EHOSTUNREACH)
 }
 
 // grantClaims assigns a claim to each primary that lacks one. A backend that may be reporting an old

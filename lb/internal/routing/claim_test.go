@@ -1,10 +1,13 @@
 package routing
 
 import (
+	"context"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"go.uber.org/zap"
@@ -55,5 +58,53 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 		if v.IsFormerPrimary(r.backends[1]) {
 			t.Errorf("%s: the connections to b would be closed", name)
 		}
+	}
+}
+
+// Each history lists the results of health checks, and the moment when a write is sent to a.
+func TestOnlyNewClaimReplacesFrozenLeader(t *testing.T) {
+	t.Parallel()
+	observations := map[string]healthcheck.Observation{
+		"primary": {Up: true, Report: healthcheck.Report{Primary: true, Ready: true}},
+		"neither": {Err: healthcheck.NoRoleError("503")},
+		"refused": {Err: syscall.ECONNREFUSED},
+		"reset":   {Err: syscall.ECONNRESET},
+		"silent":  {Err: context.DeadlineExceeded},
+	}
+
+	for history, want := range map[string]bool{
+		"a=primary b=neither write a=silent b=primary":                     true,
+		"a=primary b=neither write b=primary a=silent":                     true,
+		"b=primary a=neither b=neither a=primary write b=primary a=silent": true,
+		"a=primary b=neither write a=silent":                               false,
+		"a=primary b=neither write b=primary":                              false,
+		"a=primary b=neither write b=primary a=neither":                    false,
+		"a=primary b=neither write b=primary a=refused":                    false,
+		"a=primary b=neither write b=primary a=reset":                      false,
+		"a=primary b=primary write a=silent":                               false,
+		"b=primary a=neither a=primary write a=silent":                     false,
+		"b=primary a=neither a=primary b=silent write a=silent b=primary":  false,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := threeBackends()
+			cfg.Checks.PrimaryPath = healthcheck.PathPrimary
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel() // so that no ports are checked
+			r := New(ctx, cfg, zap.NewNop())
+
+			var sentAt time.Time
+			for event := range strings.FieldsSeq(history) {
+				<-time.After(time.Second)
+				if backend, state, ok := strings.Cut(event, "="); ok {
+					r.observe(r.backends[backend[0]-'a'], nil, observations[state])
+				} else {
+					sentAt = time.Now()
+				}
+			}
+
+			if got := r.View().IsFrozenAndReplaced(r.backends[0], sentAt); got != want {
+				t.Errorf("%s: IsFrozenAndReplaced = %v, want %v", history, got, want)
+			}
+		})
 	}
 }
