@@ -9,8 +9,10 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -203,6 +205,80 @@ func TestConnectionIsNotReusedAfterUnexpectedRequestBody(t *testing.T) {
 			}
 		}
 	})
+}
+
+// carelessBackend never reads a request's body. Its response has the status that the path asks for, and
+// quotes the request line, as error pages do.
+type carelessBackend struct{ opened, closed atomic.Int64 }
+
+func (b *carelessBackend) serve(c net.Conn, r *bufio.Reader) {
+	b.opened.Add(1)
+	defer b.closed.Add(1)
+	for {
+		line, err := r.ReadString('\n')
+		for header := line; err == nil && header != "\r\n"; {
+			header, err = r.ReadString('\n')
+		}
+		if err != nil {
+			return
+		}
+
+		before, path, _ := strings.Cut(line, " /")
+		if strings.HasPrefix(path, "200?streamed") {
+			fmt.Fprint(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
+			continue
+		}
+		fmt.Fprintf(c, "HTTP/1.1 %.3s Status\r\nContent-Length: %d\r\n\r\n%s", path, len(before), before)
+	}
+}
+
+func TestUnreadBodyDoesNotReachAnotherClient(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []int{1, 100} { // with one connection, the visitor needs the other client's slot
+		cfg := serviceConfig(t, rawBackend(t, new(carelessBackend).serve))
+		cfg.BackendConns = limit
+		bal := startBalancer(t, cfg)
+
+		for _, path := range []string{"/403", "/200", "/200?streamed"} {
+			for _, method := range []string{"GET", "POST"} {
+				do(t, client(t), "POST", bal.url(path), "password")
+				wantOK(t, do(t, client(t), method, bal.url("/200"), ""), method)
+			}
+		}
+	}
+}
+
+func TestRefusedBodyDoesNotReachAnotherUserOfTrustedProxy(t *testing.T) {
+	t.Parallel()
+	cfg := serviceConfig(t, rawBackend(t, new(carelessBackend).serve))
+	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	bal := startBalancer(t, cfg)
+
+	proxy := client(t)
+	proxy.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	for _, path := range []string{"/302", "/403", "/500"} {
+		do(t, proxy, "POST", bal.url(path), "password")
+		wantOK(t, do(t, proxy, "GET", bal.url("/200"), ""), "GET")
+	}
+}
+
+func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
+	t.Parallel()
+	var backend carelessBackend
+	cfg := serviceConfig(t, rawBackend(t, backend.serve))
+	lb.Tune(&cfg).BackendIdleTimeout = time.Hour
+	bal := startBalancer(t, cfg)
+
+	conn := dial(t, bal.Addr())
+	r := bufio.NewReader(conn)
+	for range 5 {
+		write(t, conn, "POST /403 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
+		wantStatus(t, readResponse(t, r, "POST"), http.StatusForbidden)
+	}
+	wantEqual(t, "backend connections", backend.opened.Load(), 1)
+
+	_ = conn.Close()
+	eventually(t, "the backend connection to close", func() bool { return backend.closed.Load() == 1 })
 }
 
 // The backend rejects an upload without reading it or closing the connection. The client should

@@ -200,6 +200,9 @@ func (c *Conn) Close() error {
 	}
 
 	c.exchange.finish()
+	if h, ok := c.server.handler.(ConnHandler); ok {
+		h.ConnClosed(c)
+	}
 	c.setUnread(nil)
 	if c.lingerOnClose {
 		c.linger()

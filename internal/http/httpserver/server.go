@@ -32,6 +32,12 @@ type Handler interface {
 	AddErrorHeaders(x *Exchange, served bool)
 }
 
+// A ConnHandler is a Handler that keeps state for each connection.
+type ConnHandler interface {
+	// ConnClosed is called on the connection's goroutine, once its last request is over.
+	ConnClosed(c *Conn)
+}
+
 // Config configures a Server. Only Limits can be changed later; see Server.SetLimits.
 type Config struct {
 	Limits  Limits

@@ -40,7 +40,7 @@ func newTestPool(addr string, limits Limits) *Pool {
 
 func mustGet(t *testing.T, p *Pool) *Conn {
 	t.Helper()
-	conn, err := p.Get(context.Background(), netip.Addr{}, time.Now().Add(time.Minute), false)
+	conn, err := p.Get(context.Background(), Want{}, time.Now().Add(time.Minute))
 	if err != nil {
 		t.Fatalf("Get: %v", err)
 	}
@@ -52,7 +52,7 @@ func mustGet(t *testing.T, p *Pool) *Conn {
 func (p *Pool) getAsync(deadline time.Time) <-chan error {
 	out := make(chan error, 1)
 	go func() {
-		conn, err := p.Get(context.Background(), netip.Addr{}, deadline, false)
+		conn, err := p.Get(context.Background(), Want{}, deadline)
 		if err == nil {
 			p.Drop(conn)
 		}
@@ -311,7 +311,7 @@ func TestPoolEvictsSlowClientOnlyWhenOthersAreWaiting(t *testing.T) {
 	deadline := time.Now().Add(time.Hour)
 	slow, other := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
 	for range 4 {
-		if _, err := p.Get(context.Background(), slow, deadline, false); err != nil {
+		if _, err := p.Get(context.Background(), Want{Client: slow}, deadline); err != nil {
 			t.Fatal(err)
 		}
 		p.TrackLongRunning(slow)
@@ -321,7 +321,7 @@ func TestPoolEvictsSlowClientOnlyWhenOthersAreWaiting(t *testing.T) {
 		client netip.Addr
 		want   bool
 	}{{slow, false}, {other, true}, {other, true}, {other, false}} {
-		go func() { _, _ = p.Get(context.Background(), c.client, deadline, false) }() // returns when the pool is closed
+		go func() { _, _ = p.Get(context.Background(), Want{Client: c.client}, deadline) }() // returns when the pool is closed
 		p.awaitWaiters(t, i+1)
 		if got := p.TryEvict(slow); got != c.want {
 			t.Errorf("with %d requests waiting, TryEvict(slow client) = %v, want %v", i+1, got, c.want)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/netip"
 	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
@@ -29,7 +28,7 @@ func (r *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,
 ) (resp Response, err error) {
 	be := v.Leader()
-	conn, err := be.Pool.Get(ctx, netip.Addr{}, deadline, false)
+	conn, err := be.Pool.Get(ctx, pool.Want{}, deadline)
 	if err != nil {
 		return resp, err
 	}

@@ -21,7 +21,8 @@ func (t *Trip) sendDedicated() Result {
 	if t.deadline.Before(connectBy) {
 		connectBy = t.deadline
 	}
-	conn, err := conns.Get(t.env.DialCtx, t.req.ClientAddr, connectBy, t.order.NeedsNewConn)
+	want := pool.Want{Client: t.req.ClientAddr, Owner: t.req.Client.Conn(), NeedsNew: t.order.NeedsNewConn}
+	conn, err := conns.Get(t.env.DialCtx, want, connectBy)
 	if err != nil {
 		return t.unreachable(err)
 	}
@@ -109,8 +110,11 @@ func (t *Trip) roundTrip(conn *pool.Conn) error {
 	if sendErr != nil { // the backend would parse the next request as the rest of this one
 		response.KeepAlive = false
 	}
-	if t.bodyMayBeUnread() { // the backend might parse the body as further requests
+	if t.bodyLooksUnread() { // the backend might parse the body as further requests
 		response.KeepAlive = false
+	}
+	if t.req.Target == Service && t.req.Client.Head.HasBody() { // no response proves that it was read
+		conn.Owner = t.req.Client.Conn()
 	}
 	if t.req.Headers.ConnectionAuth { // the next client would inherit the login
 		response.KeepAlive = false
@@ -127,22 +131,27 @@ func (t *Trip) acceptResponse(conn *pool.Conn) error {
 	return t.bufferResponse(conn)
 }
 
-// bodyMayBeUnread reports whether the backend may have answered an app request without reading its
-// body. That is possible if the body is still being sent, or if the backend is another service and
-// the method does not normally have a body (RFC 9110, section 9.3).
-func (t *Trip) bodyMayBeUnread() bool {
+// bodyLooksUnread reports whether there is reason to think that the backend has answered an app request
+// without reading its body, so that even a private connection should not be reused.
+func (t *Trip) bodyLooksUnread() bool {
 	head := &t.req.Client.Head
-	if t.req.Target == NodeAPI || !head.HasBody() {
+	switch {
+	case t.req.Target == NodeAPI || !head.HasBody():
+		return false
+	case t.sender.running():
+		return true
+	case t.req.Target == Route:
 		return false
 	}
 
 	switch string(head.Method) {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodDelete, fasthttp.MethodOptions:
-		if t.req.Target == Service {
-			return true
-		}
+		return true // these don't normally have a body (RFC 9110, section 9.3)
 	}
-	return t.sender.running()
+
+	// A proxy's next request may be another user's. A redirect can be a refusal too, to a login page.
+	refused := t.response.Status >= fasthttp.StatusMultipleChoices
+	return refused && t.req.Limits.Trusts(t.req.Client.Conn().Client())
 }
 
 // checkSequence verifies that the response matches the write's sequence number, if it has one.
