@@ -111,10 +111,13 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 				t.Run("a denied retry is not reported as not applied", func(t *testing.T) { checkDeniedRetryIsInDoubt(t, proxy) })
 				t.Run("a retried route's error has an unknown outcome", func(t *testing.T) { checkRetriedRouteErrorIsInDoubt(t, proxy) })
 				t.Run("/primary is hidden behind another frontend", func(t *testing.T) { checkOwnFrontendHidesMembers(t, proxy) })
-				t.Run("an abandoned write is not retried", func(t *testing.T) { checkAbandonedWriteNotRetried(t, proxy) })
+				t.Run("a write to an unlisted route is sent once", func(t *testing.T) { checkUnlistedRouteRunsOnce(t, proxy) })
 				t.Run("an application's 400 is kept", func(t *testing.T) { checkBadRequestIsKept(t, proxy) })
 			} else {
 				t.Run("writes are sent once", func(t *testing.T) { checkWritesNotRetried(t, proxy) })
+			}
+			if proxy.Program == "haproxy" {
+				t.Run("an abandoned write is dropped", func(t *testing.T) { checkAbandonedWriteNotRetried(t, proxy) })
 			}
 
 			// Keep the leader stable until checkFailover, and validate the Host header as

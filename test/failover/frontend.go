@@ -24,6 +24,7 @@ type Frontend struct {
 	VersionArgs []string // arguments that print the version
 	ConfigFile  string   // relative to the repository root
 	Args        []string
+	TxRoutes    string // regular expression for the paths to add to HAProxy's list of HandleTx routes
 
 	NodeArgs []string // extra flags for every cluster member
 	TLS      bool     // use TLS on all connections, including from clients
@@ -40,7 +41,7 @@ func Frontends() []Frontend {
 		{
 			Name: "haproxy-best", Description: "HAProxy, our best configuration", Label: "HAProxy, best",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			ConfigFile: "deploy/proxies/haproxy.cfg", Args: []string{"-f", "FILE"},
+			ConfigFile: "deploy/proxies/haproxy.cfg", Args: []string{"-f", "FILE"}, TxRoutes: "^/branches/",
 		},
 		{
 			Name: "haproxy-plain", Description: "HAProxy, plain configuration", Label: "HAProxy, plain",
@@ -116,6 +117,11 @@ func (f Frontend) Start(t harness.T, c *harness.Cluster, root string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if f.TxRoutes != "" {
+		const acl = "\n    acl deduplicates path_reg "
+		text = []byte(strings.Replace(string(text), acl, acl+f.TxRoutes+acl, 1))
+	}
+
 	addr, dir := harness.FreePorts(t, 1)[0], t.TempDir()
 	file := filepath.Join(dir, filepath.Base(f.ConfigFile))
 	if err := os.WriteFile(file, WithPorts(text, c, addr), 0o600); err != nil {
