@@ -84,15 +84,16 @@ func (items Items) changedOnEarlierPages(prefix string, p Position) iter.Seq2[st
 // state s. It merges the tree's newer records with the tombstones, in byte order.
 func (items Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
-		var removed []string
+		var removed removedKeys
 		if s != (stamp{}) {
 			removed = items.tombstones.after(s.index, prefix, start)
 		}
 
+		key, ok := removed.next()
 		for r := range items.newerRecords(s.rev, prefix, start) {
-			for ; len(removed) > 0 && removed[0] <= r.key(); removed = removed[1:] {
-				recreated := removed[0] == r.key()
-				if !recreated && !yield(removed[0], Item{}) {
+			for ; ok && key <= r.key(); key, ok = removed.next() {
+				recreated := key == r.key()
+				if !recreated && !yield(key, Item{}) {
 					return
 				}
 			}
@@ -101,10 +102,8 @@ func (items Items) changedAfter(s stamp, prefix, start string) iter.Seq2[string,
 			}
 		}
 
-		for _, key := range removed {
-			if !yield(key, Item{}) {
-				return
-			}
+		for ok && yield(key, Item{}) {
+			key, ok = removed.next()
 		}
 	}
 }

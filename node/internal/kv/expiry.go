@@ -11,7 +11,7 @@ func (m *Machine) expireItems(budget int) {
 		if deadline == 0 || deadline > m.clock.now+faultClockSkew() {
 			return
 		}
-		m.keys.remove([]byte(key))
+		m.keys.remove(key)
 	}
 }
 

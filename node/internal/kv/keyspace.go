@@ -2,7 +2,6 @@ package kv
 
 import (
 	"encoding/binary"
-	"math"
 	"strconv"
 )
 
@@ -38,7 +37,7 @@ type keyspace struct {
 
 // deadlineKey returns an index key that sorts by deadline and then by key.
 func deadlineKey(deadline uint64, key string) []byte {
-	b := binary.BigEndian.AppendUint64(nil, deadline)
+	b := binary.BigEndian.AppendUint64(make([]byte, 0, deadlineBytes+len(key)), deadline)
 	return append(b, key...)
 }
 
@@ -48,103 +47,97 @@ const deadlineBytes = 8
 // zero if there is none.
 func (s *keyspace) store(r record, oldDeadline uint64) {
 	s.items.set(r)
-
-	deadline := r.item().Deadline
-	if deadline == oldDeadline {
+	if r.deadline == oldDeadline {
 		return
 	}
 	if oldDeadline != 0 {
-		s.deadlines.delete(deadlineKey(oldDeadline, r.key()))
+		s.deadlines.delete(unsafeString(deadlineKey(oldDeadline, r.key())))
 	}
-	if deadline != 0 {
-		s.deadlines.set(keyRecord(deadlineKey(deadline, r.key())))
+	if r.deadline != 0 {
+		s.deadlines.set(keyRecord(deadlineKey(r.deadline, r.key())))
 	}
 }
 
 // remove deletes key if it exists.
-func (s *keyspace) remove(key []byte) {
-	old, found := s.items.Get(key)
-	if !found {
+func (s *keyspace) remove(key string) {
+	old := s.items.delete(key)
+	if !old.exists() {
 		return
 	}
 
-	s.items.delete(key)
-	if !faultHideRemoval(old) {
+	if !faultHideRemoval(old.item()) {
 		s.tombstones.add(key)
 	}
-	if old.Deadline != 0 {
-		s.deadlines.delete(deadlineKey(old.Deadline, unsafeString(key)))
+	if old.deadline != 0 {
+		s.deadlines.delete(unsafeString(deadlineKey(old.deadline, key)))
 	}
 	s.notify(key)
 }
 
-func (s *keyspace) notify(key []byte) {
+func (s *keyspace) notify(key string) {
 	if s.onChange != nil {
-		s.onChange(unsafeString(key))
+		s.onChange(key)
 	}
 }
 
-// change applies c at the given revision and cluster time. It returns the new value for ChangeAdd,
-// or the number of keys removed for ChangeDeletePrefix. ok is false if a ChangeAdd overflows or the
-// existing value is not a number.
-func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
-	if c.Kind == ChangeDeletePrefix {
-		return s.removePrefix(unsafeString(c.Key)), true
+// result returns the record that c leaves in place of old, given its revision and the cluster time.
+// Either record is zero if the key is absent. sum is the new value for ChangeAdd, and ok is false if
+// that overflows or the existing value is not a number.
+func (c *Change) result(old record, rev, now uint64) (next record, sum int64, ok bool) {
+	it := Item{Value: c.Value, Rev: rev, Writes: 1}
+	if old.exists() {
+		it.Writes += old.item().Writes
 	}
-
-	old, found := s.items.Get(c.Key)
-	next := Item{Value: c.Value, Rev: rev, Writes: old.Writes + 1}
 	if c.TTL != 0 {
-		next.Deadline = now + c.TTL
+		it.Deadline = now + c.TTL
 	}
 
 	switch c.Kind {
-	case ChangeDelete:
-		s.remove(c.Key)
-		return 0, true
+	case ChangeDelete, ChangeDeletePrefix:
+		return record{}, 0, true
 	case ChangeTouch:
-		if found {
-			touched := old
-			touched.Deadline = next.Deadline
-			s.store(newRecord(c.Key, touched), old.Deadline)
+		if old.exists() {
+			old.deadline = it.Deadline
 		}
-		return 0, true
+		return old, 0, true
 	case ChangeAdd:
-		number, ok = addDecimal(old.Value, found, c.Delta)
-		if !ok {
-			return 0, false
+		sum = c.Delta
+		if old.exists() {
+			if sum, ok = old.add(c.Delta); !ok {
+				return old, 0, false
+			}
+			it.Deadline = old.deadline
 		}
-		next.Value = strconv.AppendInt(nil, number, 10)
-		if found {
-			next.Deadline = old.Deadline
-		}
+		it.Value = strconv.AppendInt(make([]byte, 0, 1+maxDigits), sum, 10)
 	}
-
-	s.store(newRecord(c.Key, next), old.Deadline)
-	s.notify(c.Key)
-	return number, true
+	return newRecord(c.Key, it), sum, true
 }
 
-// addDecimal adds delta to a decimal value. It returns false if the value is not a number or the
-// sum overflows an int64.
-func addDecimal(value []byte, found bool, delta int64) (int64, bool) {
-	if !found {
-		return delta, true
+// commit applies c, given the records before and after it.
+func (s *keyspace) commit(c *Change, old, next record) {
+	key := unsafeString(c.Key)
+	switch {
+	case c.Kind == ChangeDeletePrefix:
+		s.removePrefix(key)
+	case !next.exists():
+		s.remove(key)
+	default:
+		s.store(next, old.deadline)
+		if c.Kind != ChangeTouch {
+			s.notify(key)
+		}
 	}
-	n, err := strconv.ParseInt(unsafeString(value), 10, 64)
-	overflows := delta > 0 && n > math.MaxInt64-delta
-	underflows := delta < 0 && n < math.MinInt64-delta
-	return n + delta, err == nil && !overflows && !underflows
 }
 
-// removePrefix deletes all keys under prefix and returns the number deleted.
-func (s *keyspace) removePrefix(prefix string) (removed int64) {
-	before := Items{version: s.items.view()} // iterate over a view, since the loop modifies the tree
-	for key := range before.All(prefix, "") {
-		s.remove([]byte(key))
-		removed++
+// removePrefix deletes all keys under prefix.
+func (s *keyspace) removePrefix(prefix string) {
+	var keys []string
+	for key := range s.items.ascending(Range{Key: prefix, IsPrefix: true}) {
+		keys = append(keys, key)
 	}
-	return removed
+	for _, key := range keys {
+		s.remove(key)
+	}
 }
 
 // nextToExpire returns the key with the earliest deadline. The deadline is zero if no key has a

@@ -26,7 +26,7 @@ type page struct {
 	// children[i] sort before records[i], and keys under children[i+1] sort at or after it.
 	records  []record
 	children []*page
-	summary  Summary // covers the whole subtree
+	summary  totals // covers the whole subtree
 
 	// prefixLen is the length of the prefix shared by every key that is stored or looked up in this
 	// page.
@@ -44,7 +44,7 @@ const (
 // newPage returns a page containing copies of records and children. The caller must call
 // updatePrefix.
 func (t *tree) newPage(records []record, children []*page) *page {
-	return t.copyPage(&page{records: records, children: children, summary: computeSummary(records, children)})
+	return t.copyPage(&page{records: records, children: children, summary: computeTotals(records, children)})
 }
 
 // copyPage returns a copy of p that can be modified until the next view is taken.

@@ -21,17 +21,24 @@ const (
 // many short keys could use far more memory than the quota.
 const keyOverhead = 128
 
-// dataBytes returns how much a key and its value count against the quota.
-func dataBytes(keyLen, valueLen int) int64 { return int64(keyLen + valueLen + keyOverhead) }
+// dataBytes returns how much a key and its value count against the quota. A key that expires also
+// pays for its entry in the deadline index.
+func dataBytes(keyLen, valueLen int, expires bool) int64 {
+	bytes := keyLen + valueLen + keyOverhead
+	if expires {
+		bytes += deadlineBytes + keyLen + keyOverhead
+	}
+	return int64(bytes)
+}
 
-func (r record) dataBytes() int64 { return dataBytes(len(r.key()), len(r.item().Value)) }
+func (r record) dataBytes() int64 {
+	return dataBytes(len(r.key()), len(r.item().Value), r.deadline != 0)
+}
 
 // DataBytes returns the total size of all keys and values, as counted against the quota.
 func (m *Machine) DataBytes() uint64 { return uint64(m.keys.size()) }
 
-// size returns the total data size. A key with a TTL is counted twice because it appears in both
-// trees.
-func (s *keyspace) size() int64 { return s.items.bytes + s.deadlines.bytes }
+func (s *keyspace) size() int64 { return s.items.bytes }
 
 // Quota returns the current quota.
 func (m *Machine) Quota() Quota { return m.quota }
@@ -40,18 +47,10 @@ func (m *Machine) Quota() Quota { return m.quota }
 // item.
 func (c *Command) growth(old Item, found bool) (bytes int64) {
 	if c.Op == OpPut {
-		bytes += dataBytes(len(c.Key), len(c.Value))
+		bytes += dataBytes(len(c.Key), len(c.Value), c.TTL != 0)
 	}
 	if found {
-		bytes -= dataBytes(len(c.Key), len(old.Value))
-	}
-
-	// Account for the entries in the deadline index.
-	if c.TTL != 0 {
-		bytes += dataBytes(deadlineBytes+len(c.Key), 0)
-	}
-	if old.Deadline != 0 {
-		bytes -= dataBytes(deadlineBytes+len(c.Key), 0)
+		bytes -= dataBytes(len(c.Key), len(old.Value), old.Deadline != 0)
 	}
 	return bytes
 }

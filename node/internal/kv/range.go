@@ -46,17 +46,36 @@ func (s *Summary) add(other Summary) {
 	s.Rev = max(s.Rev, other.Rev)
 }
 
+// totals extends a Summary with the size of its keys, as counted against the quota.
+type totals struct {
+	Summary
+	bytes int64
+}
+
+func (t *totals) merge(other totals) {
+	t.add(other.Summary)
+	t.bytes += other.bytes
+}
+
+func (r record) totals() totals {
+	if !r.exists() {
+		return totals{}
+	}
+	return totals{ExistingKey(r.item().Rev), r.dataBytes()}
+}
+
 // Summarize returns the summary of the keys in r. Its cost does not depend on the number of keys.
-func (v version) Summarize(r Range) Summary {
+func (v version) Summarize(r Range) Summary { return v.totals(r).Summary }
+
+func (v version) totals(r Range) totals {
 	if !r.IsPrefix {
-		it, found := v.Get([]byte(r.Key))
-		return Summary{Count: uint64(boolByte(found)), Rev: it.Rev}
+		return v.lookup(r.Key).totals()
 	}
 
 	from, to := r.Bounds()
 	empty := to != "" && to <= from
 	if v.root == nil || empty {
-		return Summary{}
+		return totals{}
 	}
 	return v.root.summarize(from, to)
 }
@@ -72,9 +91,9 @@ func prefixEnd(prefix string) string {
 	return ""
 }
 
-// summarize returns the summary of the keys in p's subtree that lie in [from, to). Either bound may
+// summarize returns the totals of the keys in p's subtree that lie in [from, to). Either bound may
 // be empty, meaning unbounded.
-func (p *page) summarize(from, to string) (s Summary) {
+func (p *page) summarize(from, to string) (s totals) {
 	switch {
 	case from == "" && to == "":
 		return p.summary
@@ -84,7 +103,7 @@ func (p *page) summarize(from, to string) (s Summary) {
 		if to != "" {
 			end, _ = p.find(to)
 		}
-		return computeSummary(p.records[first:end], nil)
+		return computeTotals(p.records[first:end], nil)
 	}
 
 	first := p.childIndex(from)
@@ -96,24 +115,23 @@ func (p *page) summarize(from, to string) (s Summary) {
 		return p.children[first].summarize(from, to)
 	}
 
-	s = computeSummary(nil, p.children[first+1:last])
-	s.add(p.children[first].summarize(from, ""))
-	s.add(p.children[last].summarize("", to))
+	s = computeTotals(nil, p.children[first+1:last])
+	s.merge(p.children[first].summarize(from, ""))
+	s.merge(p.children[last].summarize("", to))
 	return s
 }
 
-// computeSummary combines the summaries of children. If there are no children, it summarises
-// records instead.
-func computeSummary(records []record, children []*page) (s Summary) {
+// computeTotals adds up the totals of children or, if there are none, of records.
+func computeTotals(records []record, children []*page) (s totals) {
 	for _, child := range children {
-		s.add(child.summary)
+		s.merge(child.summary)
 	}
 	if len(children) > 0 {
 		return s
 	}
 
 	for _, r := range records {
-		s.add(ExistingKey(r.item().Rev))
+		s.merge(r.totals())
 	}
 	return s
 }

@@ -1,91 +1,118 @@
 package kv
 
 import (
+	"encoding/binary"
 	"math/bits"
 	"unsafe"
 )
 
-// A record packs a key and its item into a single allocation, which saves memory and garbage
-// collection time. It is a string so that it cannot be modified. The layout is:
+// A record holds a key and its item. Everything but the deadline is packed into a single immutable
+// allocation, which saves memory and garbage collection time. Its layout is:
 //
-//	key length, key, value length, value, revision, [0, deadline], write count
+//	length of the rest (4 bytes), key length, key, revision, write count, value
 //
-// The write count is never zero, so a zero in its place signals a deadline. Snapshots use the same
-// encoding, which lets them copy records verbatim.
-type record string
+// The deadline is separate so that changing it does not copy the value. Storing the length in the
+// allocation keeps a record as small as a string.
+type record struct {
+	data     *byte
+	deadline uint64
+}
+
+const (
+	recordLengthBytes = 4
+	// paddedFlag is the top bit of the length. It caches isPadded(value).
+	paddedFlag = 1 << 31
+)
 
 // newRecord encodes a key and its item as a record. The key and value are copied.
 func newRecord(key []byte, it Item) record {
 	// Allocate the exact size, because the record pins its whole backing array.
-	length := uvarintLen(uint64(len(key))) + len(key) +
-		uvarintLen(uint64(len(it.Value))) + len(it.Value) +
-		uvarintLen(it.Rev) + uvarintLen(it.Writes)
-	if it.Deadline != 0 {
-		length += 1 + uvarintLen(it.Deadline)
+	length := uvarintLen(uint64(len(key))) + len(key) + uvarintLen(it.Rev) + uvarintLen(it.Writes) + len(it.Value)
+	header := uint32(length)
+	if isPadded(it.Value) {
+		header |= paddedFlag
 	}
 
-	b := appendBytes(make([]byte, 0, length), key)
+	b := binary.LittleEndian.AppendUint32(make([]byte, 0, recordLengthBytes+length), header)
+	b = appendBytes(b, key)
+	b = appendUvarints(b, it.Rev, it.Writes)
+	b = append(b, it.Value...)
+	return record{data: &b[0], deadline: it.Deadline}
+}
+
+// exists reports whether r is not the zero record, which stands for a missing key.
+func (r record) exists() bool { return r.data != nil }
+
+// keyRecord returns a record with a key but no value.
+func keyRecord(key []byte) record { return newRecord(key, Item{}) }
+
+// uvarintLen returns the encoded length of n.
+func uvarintLen(n uint64) int { return max(1, (bits.Len64(n)+6)/7) }
+
+func (r record) header() uint32 {
+	return binary.LittleEndian.Uint32((*[recordLengthBytes]byte)(unsafe.Pointer(r.data))[:])
+}
+
+// packed returns the part of the allocation that follows the length.
+func (r record) packed() []byte {
+	return unsafe.Slice((*byte)(unsafe.Add(unsafe.Pointer(r.data), recordLengthBytes)), r.header()&^paddedFlag)
+}
+
+func (r record) key() string {
+	n, rest := cutUvarint(r.packed())
+	return unsafeString(rest[:n])
+}
+
+// item decodes the record's item. The returned value aliases the record.
+func (r record) item() Item {
+	it := Item{Deadline: r.deadline}
+	keyLen, rest := cutUvarint(r.packed())
+	it.Rev, rest = cutUvarint(rest[keyLen:])
+	it.Writes, it.Value = cutUvarint(rest)
+	return it
+}
+
+// cutUvarint decodes the number at the start of b and returns the remaining bytes. Unlike reader, it
+// assumes that its input is valid.
+func cutUvarint(b []byte) (n uint64, rest []byte) {
+	for i := 0; ; i++ {
+		n |= uint64(b[i]&0x7f) << (7 * i)
+		if b[i] < 0x80 {
+			return n, b[i+1:]
+		}
+	}
+}
+
+// appendTo appends the record as it appears in a snapshot:
+//
+//	key length, key, value length, value, revision, [0, deadline], write count
+//
+// The write count is never zero, so a zero in its place signals a deadline.
+func (r record) appendTo(b []byte) []byte {
+	it := r.item()
+	b = appendBytes(b, r.key())
 	b = appendBytes(b, it.Value)
 	b = appendUvarints(b, it.Rev)
 	if it.Deadline != 0 {
 		b = appendUvarints(b, 0, it.Deadline)
 	}
-	b = appendUvarints(b, it.Writes)
-	return record(unsafeString(b)) // safe because b is never modified again
+	return appendUvarints(b, it.Writes)
 }
 
-// keyRecord returns a record with a key but no value.
-func keyRecord(key []byte) record { return newRecord(key, Item{Writes: 1}) }
+// item consumes the output of record.appendTo. The results alias the reader's buffer.
+func (r *reader) item() (key []byte, it Item) {
+	key = r.bytes()
+	it.Value = r.bytes()
+	it.Rev = r.uvarint()
+	it.Writes = r.uvarint()
 
-// uvarintLen returns the encoded length of n.
-func uvarintLen(n uint64) int { return max(1, (bits.Len64(n)+6)/7) }
-
-func (r record) key() string {
-	if n := r[0]; n < 0x80 { // fast path for a single-byte length
-		return string(r[1 : 1+n])
-	}
-	n, rest := r.uvarint()
-	return string(rest[:n])
-}
-
-// item decodes the record's item. The returned value aliases the record.
-func (r record) item() Item {
-	keyLen, rest := r.uvarint()
-	valueLen, rest := rest[keyLen:].uvarint()
-	it := Item{Value: unsafe.Slice(unsafe.StringData(string(rest)), valueLen)}
-	it.Rev, rest = rest[valueLen:].uvarint()
-	if rest[0] == 0 {
-		it.Deadline, rest = rest[1:].uvarint()
-	}
-	it.Writes, _ = rest.uvarint()
-	return it
-}
-
-// uvarint decodes the number at the start of r and returns the remaining bytes. Unlike reader, it
-// assumes that its input is valid.
-func (r record) uvarint() (n uint64, rest record) {
-	for i := 0; ; i++ {
-		n |= uint64(r[i]&0x7f) << (7 * i)
-		if r[i] < 0x80 {
-			return n, r[i+1:]
-		}
-	}
-}
-
-// record consumes and returns an encoded record. The result aliases the reader's buffer.
-func (r *reader) record() []byte {
-	all := r.b
-	r.bytes()   // key
-	r.bytes()   // value
-	r.uvarint() // revision
-
-	hasDeadline := r.uvarint() == 0
+	hasDeadline := it.Writes == 0
 	if hasDeadline {
-		deadline := r.uvarint()
-		writes := r.uvarint()
-		if deadline == 0 || writes == 0 {
+		it.Deadline = r.uvarint()
+		it.Writes = r.uvarint()
+		if it.Deadline == 0 || it.Writes == 0 {
 			r.fail()
 		}
 	}
-	return all[:len(all)-len(r.b)]
+	return key, it
 }

@@ -31,18 +31,27 @@ func (t *tree) view() version {
 
 // Get looks up key. The caller must not modify the returned value.
 func (v version) Get(key []byte) (Item, bool) {
-	if v.root == nil {
+	r := v.lookup(unsafeString(key))
+	if !r.exists() {
 		return Item{}, false
+	}
+	return r.item(), true
+}
+
+// lookup returns the record for key, or the zero record if there is none.
+func (v version) lookup(key string) record {
+	if v.root == nil {
+		return record{}
 	}
 
 	p := v.root
 	for !p.isLeaf() {
-		p = p.children[p.childIndex(unsafeString(key))]
+		p = p.children[p.childIndex(key)]
 	}
-	if i, found := p.find(unsafeString(key)); found {
-		return p.records[i].item(), true
+	if i, found := p.find(key); found {
+		return p.records[i]
 	}
-	return Item{}, false
+	return record{}
 }
 
 // unsafeString converts key to a string without copying it.
@@ -121,7 +130,7 @@ func (t *tree) set(r record) {
 // setInSubtree inserts r into the subtree rooted at p, which must be writable. It may leave p with
 // one record too many.
 func (t *tree) setInSubtree(p *page, r record) {
-	before := t.count
+	before := t.version
 	if p.isLeaf() {
 		t.setInLeaf(p, r)
 	} else {
@@ -133,7 +142,8 @@ func (t *tree) setInSubtree(p *page, r record) {
 		}
 	}
 
-	p.summary.add(Summary{Count: uint64(t.count - before), Rev: r.item().Rev})
+	p.summary.add(Summary{Count: uint64(t.count - before.count), Rev: r.item().Rev})
+	p.summary.bytes += t.bytes - before.bytes
 }
 
 func (t *tree) setInLeaf(p *page, r record) {
@@ -175,40 +185,43 @@ func (t *tree) split(p *page, i int) {
 	p.updatePrefix(i + 1)
 }
 
-// delete removes key if it exists.
-func (t *tree) delete(key []byte) {
-	old, found := t.Get(key)
-	if !found {
-		return
+// delete removes key and returns its record, or the zero record if there is none.
+func (t *tree) delete(key string) record {
+	old := t.lookup(key)
+	if !old.exists() {
+		return old
 	}
 
+	removed := old.totals()
 	t.root = t.writable(t.root)
-	t.deleteFromSubtree(t.root, unsafeString(key), old.Rev)
+	t.deleteFromSubtree(t.root, key, removed)
+	t.bytes -= removed.bytes
 	t.count--
 	if len(t.root.children) == 1 {
 		t.root = t.root.children[0]
 	}
+	return old
 }
 
 // deleteFromSubtree removes an existing key from the subtree rooted at p, which must be writable.
-func (t *tree) deleteFromSubtree(p *page, key string, rev uint64) {
+func (t *tree) deleteFromSubtree(p *page, key string, removed totals) {
 	if p.isLeaf() {
 		i, _ := p.find(key)
-		t.bytes -= p.records[i].dataBytes()
 		p.remove(i)
 	} else {
 		i := p.childIndex(key)
 		p.children[i] = t.writable(p.children[i])
-		t.deleteFromSubtree(p.children[i], key, rev)
+		t.deleteFromSubtree(p.children[i], key, removed)
 		if len(p.children[i].records) < minPageRecords {
 			t.merge(p, min(i, len(p.children)-2))
 		}
 	}
 
 	p.summary.Count--
-	wasNewest := rev != 0 && rev == p.summary.Rev
+	p.summary.bytes -= removed.bytes
+	wasNewest := removed.Rev != 0 && removed.Rev == p.summary.Rev
 	if wasNewest {
-		p.summary = computeSummary(p.records, p.children)
+		p.summary = computeTotals(p.records, p.children)
 	}
 }
 

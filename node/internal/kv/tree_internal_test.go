@@ -32,7 +32,7 @@ func (p *page) checkInvariants(t *testing.T, isRoot bool, from, to string) (dept
 	if cap(p.records) > maxPageRecords+1 {
 		t.Fatalf("page has capacity for %d records, want at most %d", cap(p.records), maxPageRecords+1)
 	}
-	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], func(r record) bool { return r != "" }) {
+	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], record.exists) {
 		t.Fatal("page still references a removed record")
 	}
 	if slices.ContainsFunc(p.children[len(p.children):cap(p.children)], func(child *page) bool { return child != nil }) {
@@ -161,7 +161,7 @@ func TestTreeBehavesLikeSortedMap(t *testing.T) {
 				}
 				if n := len(want); !growing && n > 0 {
 					key := pickKey(r, tr.version)
-					tr.delete([]byte(key))
+					tr.delete(key)
 					delete(want, key)
 				}
 				if i%1999 == 0 {
@@ -176,7 +176,7 @@ func TestTreeBehavesLikeSortedMap(t *testing.T) {
 			}
 
 			for key := range want {
-				tr.delete([]byte(key))
+				tr.delete(key)
 			}
 			if !tr.root.isLeaf() {
 				t.Error("root is not a leaf after deleting all keys")
@@ -264,8 +264,8 @@ func TestInnerTreePagesDoNotKeepValuesInMemory(t *testing.T) {
 	}
 
 	for _, r := range tr.root.records {
-		if len(r) > 10 {
-			t.Fatalf("separator key in an inner page is %d bytes long, want at most 10", len(r))
+		if n := len(r.packed()); n > 10 {
+			t.Fatalf("separator key in an inner page is %d bytes long, want at most 10", n)
 		}
 	}
 }

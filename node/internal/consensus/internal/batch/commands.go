@@ -36,17 +36,20 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 	return true
 }
 
-// prefixWeight is the extra weight of a prefix delete, based on how many keys it may touch. It
-// limits the number of prefix deletes per log entry so that applying the entry doesn't block reads
-// for long.
-const prefixWeight = 16 * kv.MaxTxnKeys
+// keyWeight is the extra weight of each key that a transaction may check or change. Applying an entry
+// blocks reads, and takes longer for many short keys than for the same amount of values.
+const keyWeight = 16
 
 func extraWeight(cmd *kv.Command) int {
-	deletesPrefix := func(c kv.Change) bool { return c.Kind == kv.ChangeDeletePrefix }
-	if cmd.Txn != nil && slices.ContainsFunc(cmd.Txn.Changes, deletesPrefix) {
-		return prefixWeight
+	if cmd.Txn == nil {
+		return 0
 	}
-	return 0
+
+	changes := len(cmd.Txn.Changes)
+	if slices.ContainsFunc(cmd.Txn.Changes, func(c kv.Change) bool { return c.Kind == kv.ChangeDeletePrefix }) {
+		changes = kv.MaxTxnKeys
+	}
+	return keyWeight * (len(cmd.Txn.Checks) + changes)
 }
 
 // Len returns the number of commands.
