@@ -25,6 +25,7 @@ const DefaultTarget = "-"
 // string method, that code is included in the response.
 type Cluster interface {
 	Status() report.Status
+	PageStatus() report.PageStatus
 
 	// RunAction applies an action to target, a comma-separated list of processes. It waits for the
 	// action to take effect and returns a message for the user. Any resulting events are attributed
@@ -59,6 +60,9 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 		status := c.Status()
 		status.Socket = socket.link
 		s.respond(w, http.StatusOK, status)
+	})
+	mux.HandleFunc("GET /page", func(w http.ResponseWriter, _ *http.Request) {
+		s.respond(w, http.StatusOK, c.PageStatus())
 	})
 	mux.HandleFunc("POST /processes/{name}/{action}", s.serveAction)
 

@@ -108,20 +108,14 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		row("live page", b.Page)
 	}
 
-	load := t.Command + " load"
 	if s.Command == "" {
 		row("write", curl+"-i -X PUT "+url+"/kv/username -d alice")
 		row("read", curl+url+"/kv/username")
 	} else {
-		path := "/"
-		if s.Quorum.Voters > 0 { // the application embeds a dengine node, but we don't know its routes
-			path = "/YOUR-ROUTE"
-		}
-		row("use it", curl+"-i "+url+path)
-		load += " " + path
+		row("use it", curl+"-i "+url+s.examplePath())
 	}
 	row("show status", t.Command+" status")
-	row("generate load", load)
+	row("generate load", s.loadCommand(t.Command))
 
 	if s.Leader != "" {
 		row("crash the leader", t.Command+" kill leader")
@@ -141,6 +135,22 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	row("stop the cluster", stopCommand)
 	_ = table.Flush()
 	fmt.Fprintln(b)
+}
+
+// examplePath returns a path to suggest for a program that was started with --node-cmd.
+func (s Status) examplePath() string {
+	if s.Quorum.Voters > 0 { // the application embeds a dengine node, but we don't know its routes
+		return "/YOUR-ROUTE"
+	}
+	return "/"
+}
+
+// loadCommand returns the command that starts a load, given the dengine-up invocation.
+func (s Status) loadCommand(command string) string {
+	if s.Command == "" {
+		return command + " load"
+	}
+	return command + " load " + s.examplePath()
 }
 
 // clientEnv returns the variable assignments that point dengine's clients at the cluster, or "" if

@@ -1,0 +1,52 @@
+package report
+
+import (
+	"fmt"
+
+	"github.com/dengine/dengine/launcher/internal/process"
+)
+
+// PageStatus is what the balancer's live page cannot learn from health checks: what has been done
+// to each node, and which commands to suggest.
+type PageStatus struct {
+	Command string               `json:"command"` // dengine-up invocation that selects this cluster
+	Load    string               `json:"load"`    // command that starts a load
+	Faults  map[string]NodeFault `json:"faults"`  // by node name; healthy nodes are omitted
+}
+
+// A NodeFault describes a node that is not running normally.
+type NodeFault struct {
+	Kind   string   `json:"kind"`   // down, paused, cut_off or slow; the first that applies
+	Detail string   `json:"detail"` // for example, "killed (SIGKILL)"
+	Undo   []string `json:"undo"`   // actions that bring the node back, in order
+}
+
+// ForPage returns the live page's view of s. command is the dengine-up invocation.
+func (s Status) ForPage(command string) PageStatus {
+	page := PageStatus{Command: command, Load: s.loadCommand(command), Faults: make(map[string]NodeFault)}
+	for _, n := range s.Nodes {
+		if f := n.fault(); f.Kind != "" {
+			page.Faults[n.Name] = f
+		}
+	}
+	return page
+}
+
+func (n NodeStatus) fault() NodeFault {
+	var f NodeFault
+	switch {
+	case n.CutOff:
+		f = NodeFault{"cut_off", "cut off from the balancer and all clients", []string{"heal"}}
+	case n.ExtraDelayMS > 0:
+		f = NodeFault{"slow", fmt.Sprintf("each round trip takes %v ms longer", n.ExtraDelayMS), []string{"heal"}}
+	}
+
+	// The network is healed first, so that start can wait for the node to catch up.
+	switch n.State {
+	case process.StatePaused:
+		return NodeFault{"paused", "its process is suspended", append(f.Undo, "resume")}
+	case process.StateExited, process.StateKilled:
+		return NodeFault{"down", n.Describe(), append(f.Undo, "start")}
+	}
+	return f
+}
