@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/google/go-cmp/cmp"
@@ -80,11 +81,11 @@ func TestLeftoversDoNotPileUp(t *testing.T) {
 		dir := t.TempDir()
 		path := filepath.Join(dir, name)
 
-		for range 3 {
+		for range 5 {
 			crashWhileWriting(path)
 		}
-		if got := names(t, dir); len(got) != 1 {
-			t.Errorf("after three crashes, the directory contains %q, want one leftover", got)
+		if got := names(t, dir); len(got) != 2 {
+			t.Errorf("after five crashes, the directory contains %q, want two leftovers", got)
 		}
 
 		must(t, durable.WriteFile(path, []byte("new"), 0o600))
@@ -92,6 +93,35 @@ func TestLeftoversDoNotPileUp(t *testing.T) {
 			t.Errorf("files after a successful write (-want +got):\n%s", diff)
 		}
 	}
+}
+
+// Backups with dated names never write the same file again.
+func TestAbandonedLeftoversOfOtherFilesAreRemoved(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	crashWhileWriting(filepath.Join(dir, "monday"))
+	must(t, os.WriteFile(filepath.Join(dir, "sunday"), nil, 0o600))
+	for _, name := range names(t, dir) {
+		must(t, os.Chtimes(filepath.Join(dir, name), time.Time{}, time.Now().Add(-23*time.Hour)))
+	}
+
+	must(t, durable.WriteFile(filepath.Join(dir, "tuesday"), nil, 0o600))
+
+	if diff := cmp.Diff([]string{"sunday", "tuesday"}, names(t, dir)); diff != "" {
+		t.Errorf("files (-want +got):\n%s", diff)
+	}
+}
+
+func TestOvertakenWriterDoesNotPublishOlderContents(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "file")
+
+	err := durable.Write(path, 0o600, func(*os.File) error { return durable.WriteFile(path, []byte("newer"), 0o600) })
+
+	if err == nil || !strings.Contains(err.Error(), "another process") {
+		t.Errorf("Write = %v, want an error about another process", err)
+	}
+	wantContents(t, path, "newer")
 }
 
 // The certs command relies on this to keep a partly written key out of git.
@@ -141,10 +171,8 @@ func TestOverlappingWriterNeverPublishesAnothersFile(t *testing.T) {
 		return err
 	})
 
-	if firstErr == nil || !strings.Contains(firstErr.Error(), "another process") {
-		t.Errorf("first Write = %v, want an error about another process", firstErr)
-	}
-	wantContents(t, path, "old")
+	must(t, firstErr)
+	wantContents(t, path, "first")
 
 	close(firstDone)
 	must(t, <-secondErr)

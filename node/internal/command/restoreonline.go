@@ -20,7 +20,9 @@ import (
 // far too large for a request, so it is handed over as a file in that directory. Each request has its
 // own, because the node may still be holding the request of an earlier, interrupted command.
 func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os.File, asCopy bool, out, stderr io.Writer) error {
-	file, err := durable.CreatePartial(filepath.Join(dir, admin.BackupFile), 0o600)
+	path := filepath.Join(dir, admin.BackupFile)
+	durable.RemovePartials(path)
+	file, err := durable.CreatePartial(path, 0o600)
 	if err != nil {
 		return err
 	}
