@@ -27,7 +27,7 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 	followsLeader := r.Role != healthcheck.RoleLeader && r.Leader.ID != ""
 	switch {
 	case r.Role == healthcheck.RoleStopped || r.Primary || followsLeader:
-		if !o.loggedAt.IsZero() {
+		if !o.loggedAt.IsZero() && r.Role != healthcheck.RoleStopped {
 			log.Info("found a leader with a majority again", zap.String("leader", r.Leader.ID))
 		}
 		*o = outage{}

@@ -32,6 +32,8 @@ func detectJSON(br *bufio.Reader) (bool, error) {
 	switch {
 	case bytes.HasPrefix(text, []byte("\xff\xfe")), bytes.HasPrefix(text, []byte("\xfe\xff")):
 		return false, contentError{errors.New("it is UTF-16 text; convert it with: iconv -f UTF-16 -t UTF-8")}
+	case bytes.HasPrefix(text, []byte("{\x00")):
+		return false, contentError{errors.New("it is UTF-16 text; convert it with: iconv -f UTF-16LE -t UTF-8")}
 	case arrayStart.Match(text):
 		return false, contentError{errors.New(`it is a JSON array; convert it to one JSON object per line, ` +
 			`such as {"key":"a","value":"1"}, with: jq -c '.[]'`)}

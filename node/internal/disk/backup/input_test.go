@@ -29,6 +29,8 @@ func TestErrorNamesTheCauseIfInputIsComplete(t *testing.T) {
 		{`[{"key":"a","value":"1"}]`, "JSON array"},
 		{"\ufeff\n[\n]", "JSON array"},
 		{"\xff\xfe{\x00}\x00", "UTF-16"},
+		{"{\x00}\x00", "UTF-16"},
+		{"{\"key\":\"a\",\"value\":\"caf\xe9\"}", "not UTF-8"},
 		{`{"key":"a","value":""} {"key":"` + strings.Repeat("k", 5000) + `","value":""}`, "object 2: key: too large: 5000 bytes"},
 		{`{"key":"a","value":""} {"key":"a","value":""}`, "duplicate key"},
 		{`{"key":"a","value":"",}`, "object 1 is not valid JSON"},

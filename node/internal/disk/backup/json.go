@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/kvjson"
@@ -87,6 +88,11 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 		if err != nil {
 			return nil, Info{}, fmt.Errorf("%w: object %d: %w", ErrInvalid, n, err)
+		}
+
+		if !utf8.Valid(raw) {
+			return nil, Info{}, contentError{fmt.Errorf("object %d is not UTF-8; convert the file, for example with: "+
+				"iconv -f WINDOWS-1252 -t UTF-8", n)}
 		}
 
 		if n == 1 && json.Unmarshal(raw, &header) == nil && header.Format != 0 {

@@ -78,7 +78,7 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 			delay = recheckDelay
 		default:
 			return fmt.Errorf("files are missing from data directory %s (%w); stopping to avoid losing acknowledged writes. "+
-				"Put back whatever was removed, moved or unmounted, then restart the node. "+
+				"If a disk was just mounted there, restart the node. Otherwise, first put back whatever was removed, moved or unmounted. "+
 				"If the files are lost, keep what is left. %s", w.path, err, DataLossAdvice)
 		}
 	}
