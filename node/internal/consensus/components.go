@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"github.com/dengine/dengine/node/internal/consensus/internal/batch"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/forward"
@@ -146,7 +147,7 @@ func (g *Group) createComponents(c *components) {
 
 // wireCallbacks sets up the callbacks that the Raft port and the role reporter use to reach the
 // components.
-func (c *components) wireCallbacks() {
+func (c *components) wireCallbacks(g *Group) {
 	// The port dispatches requests from other members to these handlers.
 	handlers := c.reconfigurer.Handlers()
 	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(c.elections.HandleSupport)
@@ -167,7 +168,7 @@ func (c *components) wireCallbacks() {
 		Replica:              c.replica,
 		HasCaughtUp:          c.reads.Freshness.HasCaughtUp,
 		CheckLeaderReachable: c.reads.CheckLeaderReachable,
-		CheckFitness:         c.checkFitness,
+		CheckFitness:         func() error { return cmp.Or(c.checkFitness(), g.checkRivalsKnown()) },
 		SlowestWrite:         c.store.Disk.SlowestInTerm,
 		LastStored:           c.store.LastIndex,
 		Transferring:         c.transport.IsTransferring,

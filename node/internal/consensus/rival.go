@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -18,6 +19,8 @@ const (
 	rivalCheckInterval = time.Second     // how often a minority of the listed nodes looks for rivals
 	rivalGracePeriod   = 4 * time.Second // how long a rival must be gone, so that a restart doesn't count
 )
+
+var errLookingForRivals = errors.New("it is checking that the other listed nodes don't run another cluster")
 
 // yieldToPredecessor rejects the data directory of a restored or recovered cluster that has never
 // served, if the cluster that it would replace has resumed. It must be called before the port accepts
@@ -36,6 +39,15 @@ func (g *Group) yieldToPredecessor() error {
 // recordLeaderAt notes that the cluster had a leader at t. Only one goroutine calls it at a time.
 func (g *Group) recordLeaderAt(t time.Time) {
 	g.ledAt.Store(max(g.ledAt.Load(), uint64(max(0, t.UnixMicro()))))
+}
+
+// checkRivalsKnown returns an error if this node must not serve yet because it may have a rival. raft
+// can win an election while the first check is waiting for a node that hangs.
+func (g *Group) checkRivalsKnown() error {
+	if !g.rivalsKnown.Load() && g.joiner.IsMinority() {
+		return errLookingForRivals
+	}
+	return nil
 }
 
 // A rivalWatch keeps a node out of service while its cluster is a minority that has a rival.
@@ -68,7 +80,7 @@ func (w *rivalWatch) check() error {
 		return context.Cause(g.ctx)
 	}
 
-	if err := g.dir.Update(func(i *datadir.Identity) { i.Unserved = false }); err != nil {
+	if err := g.dir.Update((*datadir.Identity).MarkServed); err != nil {
 		return err
 	}
 	g.role.SetOutOfService(role.Rival, "")

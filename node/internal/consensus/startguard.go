@@ -77,6 +77,20 @@ func (g *Group) checkRejection() error {
 	return r.explain(g.dir.Path)
 }
 
+// CheckNotYielded returns an error if the stopped node's directory d has yielded to its predecessor.
+// Recovering it would supersede that cluster after all, and lose its writes.
+func CheckNotYielded(d *datadir.Dir) error {
+	var r rejection
+	err := datadir.ReadJSON(d.Path, d.File(rejectionFile), &r)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if r.Yielded && r.Member == d.Identity().ID {
+		return r.explain(d.Path)
+	}
+	return nil
+}
+
 // sentinel returns the sentinel error for this kind of rejection.
 func (r rejection) sentinel() error {
 	switch {

@@ -179,6 +179,32 @@ func TestSeparateClustersThatListEachOtherDoNotAllServe(t *testing.T) {
 	})
 }
 
+// Raft elects a sole voter long before a request to a dead host times out.
+func TestMinorityDoesNotServeWhileItsFirstCheckWaits(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{}, func(c *cluster) {
+		saved := c.backup(0)
+		c.wipe(0)
+		_, err := recovery.RestoreCopy(c.t.Context(), c.prepareProcess(0), bytes.NewReader(saved), nil)
+		c.must(err)
+		c.hosts[0].config.RPCTimeout = 4 * c.hosts[0].config.HeartbeatTimeout
+		c.partition(0, c.followerAmong(1, 2))
+
+		if writers := c.startHammered(0); len(writers) > 0 {
+			c.t.Error("the copy acknowledged a write")
+		}
+	})
+}
+
+// followerAmong returns whichever of the two hosts is not the leader.
+func (c *cluster) followerAmong(a, b int) int {
+	c.put(a, "elected", []byte("v"))
+	if c.node(a).Group.Report().Primary {
+		return b
+	}
+	return a
+}
+
 func TestCopyOnMemberNeverServesBesideMajority(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
@@ -240,11 +266,23 @@ func TestUnusedRecoveryYieldsToResumedCluster(t *testing.T) {
 		// The decision must outlast the evidence.
 		c.kill(0, 1)
 		c.mustYield(2)
+		if s, err := recovery.OpenSurvivor(c.prepareProcess(2), nil); err == nil {
+			s.Close()
+			c.t.Error("recover accepted the node that yielded")
+		}
 
 		c.wipe(2)
 		c.start(0, 1, 2)
 		c.awaitVoter(slowLimit, 2)
 		c.wantValue(2, "late", "v")
+	})
+
+	run(t, "it is no longer listed", options{}, func(c *cluster) {
+		c.resumeAfterRecovery()
+		cfg := &c.hosts[2].config
+		cfg.InitialCluster = cfg.InitialCluster[2:]
+		c.mustYield(2)
+		c.wantValue(1, "late", "v")
 	})
 
 	run(t, "it is restarting", options{}, func(c *cluster) {

@@ -47,20 +47,18 @@ func (v Viewpoint) Rivals(others []Neighbour, known []Neighbour) (rivals []Neigh
 		return n.Cluster == "" || n.Cluster == v.Cluster || n.Superseded || v.fences(n) || !listsUs
 	})
 
-	running := make(map[string]int)
-	for _, n := range candidates {
-		running[n.Cluster]++
-	}
-	isLive := make(map[string]bool)
-	for _, n := range known {
-		isLive[n.Cluster] = true
-	}
-	for _, n := range candidates {
-		canElect := len(n.Members) > 0 && running[n.Cluster] >= Majority(len(n.Members))
-		isLive[n.Cluster] = isLive[n.Cluster] || n.HasLeader || canElect
-	}
+	return slices.DeleteFunc(slices.Clone(candidates), func(n Neighbour) bool {
+		return !isLive(n.Cluster, candidates) && !slices.ContainsFunc(known, func(k Neighbour) bool { return k.Cluster == n.Cluster })
+	})
+}
 
-	return slices.DeleteFunc(candidates, func(n Neighbour) bool { return !isLive[n.Cluster] })
+// isLive reports whether, judging by nodes, the cluster has a leader or enough running members to
+// elect one.
+func isLive(cluster string, nodes []Neighbour) bool {
+	running := slices.DeleteFunc(slices.Clone(nodes), func(n Neighbour) bool { return n.Cluster != cluster || n.Superseded })
+	return slices.ContainsFunc(running, func(n Neighbour) bool {
+		return n.HasLeader || (len(n.Members) > 0 && len(running) >= Majority(len(n.Members)))
+	})
 }
 
 // ResumedPredecessor returns a node of a predecessor that has had a leader since v's cluster was
@@ -72,6 +70,8 @@ func (v Viewpoint) ResumedPredecessor(others []Neighbour) (resumed *Neighbour, c
 		switch {
 		case n.Superseded:
 		case v.fences(n) && (n.HasLeader || n.LedAt > v.Generation):
+			return &n, true
+		case v.fences(n) && n.LedAt == 0 && isLive(n.Cluster, others): // it can't tell, so assume the worst
 			return &n, true
 		case v.isOlder(n) && len(n.Members) == 0:
 			certain = false

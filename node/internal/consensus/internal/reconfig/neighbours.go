@@ -41,14 +41,14 @@ const (
 	predecessorPollInterval = 20 * time.Millisecond
 )
 
-// ResumedPredecessor asks the listed nodes whether a cluster that this one would fence has resumed;
-// see membership.Viewpoint.ResumedPredecessor. It gives up waiting for an answer when ctx is done.
+// ResumedPredecessor asks the listed and the abandoned nodes whether a cluster that this one would
+// fence has resumed; see membership.Viewpoint.ResumedPredecessor. It gives up waiting when ctx is done.
 func (j *Joiner) ResumedPredecessor(ctx context.Context) *membership.Neighbour {
 	ctx, cancel := context.WithTimeout(ctx, predecessorLoadTimeout)
 	defer cancel()
 
 	for delay := predecessorPollInterval; ; delay = min(delay+predecessorPollInterval, time.Second) {
-		resumed, certain := j.viewpoint().ResumedPredecessor(j.neighbours())
+		resumed, certain := j.viewpoint().ResumedPredecessor(j.formerNeighbours())
 		if certain {
 			return resumed
 		}
@@ -75,6 +75,23 @@ func (j *Joiner) neighbours() (others []membership.Neighbour) {
 		others = append(others, toNeighbour(responses[name]))
 	}
 	return others
+}
+
+// formerNeighbours is like neighbours but also asks the members that a recovery has abandoned, since
+// the settings may no longer list them.
+func (j *Joiner) formerNeighbours() (others []membership.Neighbour) {
+	addrs := slices.Clone(j.Identity().Abandoned)
+	for _, m := range j.ListedNodes {
+		if m.Name != j.Local.Name && !slices.Contains(addrs, m.Raft) {
+			addrs = append(addrs, m.Raft)
+		}
+	}
+
+	byID := make(map[string]membership.Neighbour) // a node can have two addresses
+	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout, func(_ string, resp peer.DiscoveryResponse) {
+		byID[resp.Member] = toNeighbour(resp)
+	})
+	return slices.SortedFunc(maps.Values(byID), func(a, b membership.Neighbour) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 func toNeighbour(resp peer.DiscoveryResponse) membership.Neighbour {

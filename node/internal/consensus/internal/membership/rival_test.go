@@ -1,0 +1,32 @@
+package membership_test
+
+import (
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+)
+
+// Nodes that run 0.1.0 report neither their leader nor when they last had one.
+func TestSilentPredecessorHasResumedOnceItCanElect(t *testing.T) {
+	node := func(cluster, name string, fenced bool) membership.Neighbour {
+		return membership.Neighbour{
+			Self:    membership.Self{Cluster: cluster, Name: name},
+			Members: []string{"n1", "n2", "n3"}, Superseded: fenced,
+		}
+	}
+	successor := membership.Viewpoint{Neighbour: node("new", "n3", false), Ancestors: []string{"old"}}
+
+	for name, tt := range map[string]struct {
+		others []membership.Neighbour
+		want   bool
+	}{
+		"majority":       {[]membership.Neighbour{node("old", "n1", false), node("old", "n2", false)}, true},
+		"minority":       {[]membership.Neighbour{node("old", "n1", false)}, false},
+		"one is fenced":  {[]membership.Neighbour{node("old", "n1", false), node("old", "n2", true)}, false},
+		"other clusters": {[]membership.Neighbour{node("old", "n1", false), node("stray", "n2", false)}, false},
+	} {
+		if resumed, _ := successor.ResumedPredecessor(tt.others); (resumed != nil) != tt.want {
+			t.Errorf("%s: resumed = %v, want %v", name, resumed != nil, tt.want)
+		}
+	}
+}
