@@ -281,7 +281,7 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 			c.pool.recordStored(shared.executed()...) // their callers may have left
 			return
 		}
-	case !isRetryable(resp.status) && !mayHaveExecuted(resp):
+	case !isRetryable(resp.status) && (!r.isWrite || !mayHaveExecuted(resp)):
 		return // each call might be accepted on its own
 	}
 

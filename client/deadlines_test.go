@@ -133,6 +133,7 @@ func slowUploadIsNotRestarted(f *fixture) {
 			<-time.After(time.Until(start.Add(uploadTime * (i + 1) / steps)))
 			_, _ = io.CopyN(io.Discard, r.Body, r.ContentLength/steps+1)
 		}
+		w.Header().Set("Dengine-Outcome", "not-applied")
 		w.WriteHeader(http.StatusTeapot)
 	})}
 	go func() { _ = server.Serve(ln) }()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"regexp"
 )
 
 // Use [errors.Is] to check for these errors.
@@ -21,9 +22,10 @@ var (
 	// was done. Nothing was written unless the error also matches ErrOutcomeUnknown.
 	ErrUnavailable = errors.New("the cluster is unavailable")
 
-	// ErrOutcomeUnknown accompanies ErrUnavailable when the write may have been executed or may yet be.
-	// It cannot overwrite the same client's later writes, but it can follow a read. To retry a write that
-	// must not happen twice, read the key and pass its ETag to If.
+	// ErrOutcomeUnknown accompanies ErrUnavailable when the write may have been executed or may yet be,
+	// which includes any write whose response the client cannot interpret. It cannot overwrite the same
+	// client's later writes, but it can follow a read. To retry a write that must not happen twice, read
+	// the key and pass its ETag to If.
 	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
 
 	// ErrLockHeld means that another client or goroutine holds the lock.
@@ -75,6 +77,9 @@ func (e *Error) Is(target error) bool {
 	return false
 }
 
+// errorCodeRE matches the codes in dengine's error responses.
+var errorCodeRE = regexp.MustCompile(`^[a-z_]+$`)
+
 // parseError converts an error response to an Error.
 func parseError(resp response) *Error {
 	var body struct {
@@ -102,4 +107,17 @@ func parseError(resp response) *Error {
 // unexpectedResponse returns the error for a response that cannot have come from dengine.
 func unexpectedResponse(reason string) error {
 	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url or DENGINE_URL", reason)
+}
+
+// unknownOutcome returns the error for a write whose response cannot be interpreted. A proxy may have
+// forwarded the write, and then altered or replaced the response.
+func (r request) unknownOutcome(reason error) error {
+	switch {
+	case r.isNoop:
+		return reason
+	case r.idempotencyKey == "":
+		// This is a lock or registration, which would retry ErrUnavailable forever.
+		return fmt.Errorf("%w: %w", ErrOutcomeUnknown, reason)
+	}
+	return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, reason)
 }

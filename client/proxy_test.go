@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -68,6 +69,58 @@ func proxyCannotSettleWrite(f *fixture) {
 		proxy := f.interceptingProxy(respondWith(http.StatusBadGateway), respondWith(status))
 		f.connect(proxy).want("add @n 1", "outcome unknown")
 	}
+}
+
+// alteringProxy starts a proxy that removes dengine's headers. Unless status is 0, it also replaces the
+// response to each write.
+func (f *fixture) alteringProxy(status int, body string) string {
+	target, _ := url.Parse(f.url)
+	proxy := httputil.NewSingleHostReverseProxy(target)
+	proxy.ModifyResponse = func(resp *http.Response) error {
+		resp.Header.Del("Dengine-Index")
+		resp.Header.Del("Dengine-Outcome")
+		if status != 0 && isWrite(resp.Request) {
+			resp.Body.Close()
+			resp.Header.Del("Content-Length")
+			resp.StatusCode, resp.Body = status, io.NopCloser(strings.NewReader(body))
+		}
+		return nil
+	}
+	server := httptest.NewServer(proxy)
+	f.t.Cleanup(server.Close)
+	return server.URL
+}
+
+func alteredResponseIsUnknownOutcome(f *fixture) {
+	for _, tt := range []struct {
+		status int
+		body   string
+	}{
+		{200, "<html>"}, {200, "{}"}, {200, `{"results":[]}`}, {200, `{"results":[7]}`}, {200, `{"results":[{"value":"x"}]}`},
+		{202, ""}, {204, ""}, {302, ""}, {304, ""}, {403, "<html>"}, {404, `{"error":"Not Found"}`}, {412, ""}, {499, ""},
+	} {
+		c := f.connect(f.alteringProxy(tt.status, tt.body))
+		c.want("add @n 1", "outcome unknown")
+		c.want("put @a 1", "outcome unknown")
+	}
+	f.connect(f.url).want("get @n", "13")
+}
+
+func proxyRefusalIsFinal(f *fixture) {
+	stripped := f.connect(f.alteringProxy(0, ""))
+	stripped.want("put-if @a 1 7", "condition failed")
+	stripped.want("add @n 1", "1")
+
+	f.connect(f.alteringProxy(http.StatusRequestEntityTooLarge, "<html>")).want("put @a 1", "rejected ")
+}
+
+func lockFailsOnAlteredResponse(f *fixture) {
+	c := f.connect(f.alteringProxy(http.StatusOK, "<html>"))
+	c.run(f.key("lock @a 3600 20"))
+	if message := c.run("last-error"); !strings.Contains(message, "check the url") || strings.Contains(message, "unavailable") {
+		f.t.Errorf("error = %q, want a hint to check the url, and no outage", message)
+	}
+	f.wantAbsent("locks/@a")
 }
 
 // Some proxies reject %2F, so a wait encodes slashes only if a proxy might normalize the path.

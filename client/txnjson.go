@@ -16,10 +16,15 @@ func (c *Client) DoJSON(ctx context.Context, txn []byte) ([]byte, error) {
 	err := c.writeInOrder(ctx, keysWrittenByJSON(txn), func(r request) (err error) {
 		r.method, r.path, r.body = http.MethodPost, "/kv/txn", string(txn)
 		resp, err = c.send(ctx, r)
-		if err == nil && !resp.fromDengine() {
-			return unexpectedResponse("no Dengine-Index header")
+		if err != nil {
+			return err
 		}
-		return err
+
+		var body txnResponse
+		if json.Unmarshal(resp.body, &body) != nil || body.Results == nil {
+			return r.unknownOutcome(unexpectedResponse("no results"))
+		}
+		return nil
 	})
 	if err != nil && !errors.Is(err, ErrConditionFailed) {
 		return nil, err

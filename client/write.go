@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"net/url"
@@ -197,9 +198,18 @@ func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, er
 		return nil, err
 	}
 	if resp.header.Get("Dengine-Index") == "" {
-		return nil, unexpectedResponse("no Dengine-Index header")
+		return nil, r.unknownOutcome(unexpectedResponse("no Dengine-Index header"))
 	}
 	return []Result{{Key: op.key, ETag: parseETag(resp.etag)}}, nil
+}
+
+// txnResponse is the JSON response to a successful POST /kv/txn.
+type txnResponse struct {
+	Results []struct {
+		ETag    string
+		Sum     int64 `json:"value,string"`
+		Deleted int
+	}
 }
 
 // transact executes ops as a transaction, using r's idempotency key and timeouts.
@@ -224,18 +234,14 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 	r.path = "/kv/txn"
 	r.body = `{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`
 
-	var body struct {
-		Results []struct {
-			ETag    string
-			Sum     int64 `json:"value,string"`
-			Deleted int
-		}
-	}
-	if err := c.sendJSON(ctx, r, &body); err != nil {
+	resp, err := c.send(ctx, r)
+	if err != nil {
 		return nil, err
 	}
-	if len(body.Results) != len(keys) {
-		return nil, unexpectedResponse("wrong number of results")
+
+	var body txnResponse
+	if json.Unmarshal(resp.body, &body) != nil || body.Results == nil || len(body.Results) != len(keys) {
+		return nil, r.unknownOutcome(unexpectedResponse("no result for each write"))
 	}
 
 	results := make([]Result, len(keys))

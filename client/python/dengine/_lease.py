@@ -8,7 +8,7 @@ import os
 import time
 from typing import Any, Mapping
 
-from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak
+from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak, UninterpretableResponse
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
 from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
 from ._values import Data, Duration, Item, encode_txn, to_bytes, to_item, to_key, to_seconds
@@ -73,7 +73,10 @@ class Lease:
     def _write(self, write: Mapping[str, Any], etag: int, deadline: float, stop: Stop = NEVER) -> list[dict[str, int]]:
         """Executes a write if the key has the given ETag, or is absent if that is 0."""
         txn = encode_txn([write], [{"key": self.key, "etag": etag}])
-        return self._cluster.send_txn(txn, self._limits(deadline, stop), {})
+        try:
+            return self._cluster.send_txn(txn, self._limits(deadline, stop), {})
+        except UninterpretableResponse as error:  # our callers would retry Unavailable forever
+            raise Error(str(error), error.status) from error
 
     def _first_write_deadline(self, deadline: float) -> float:
         """Caps the deadline for acquiring the key at half of the TTL, to leave time to renew it."""
@@ -112,7 +115,8 @@ class Lease:
             results = self._write(write, etag, self._first_write_deadline(deadline))
         except Error as error:
             # A retried put fails its check if the first attempt was executed.
-            self._in_doubt = was_in_doubt or isinstance(error, (OutcomeUnknown, ConditionFailed))
+            unknown = isinstance(error, OutcomeUnknown) or isinstance(error.__cause__, OutcomeUnknown)
+            self._in_doubt = was_in_doubt or unknown or isinstance(error, ConditionFailed)
             raise
 
         self.etag = results[0]["etag"]

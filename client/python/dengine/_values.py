@@ -6,12 +6,13 @@ import base64
 import datetime
 import json
 import math
-from typing import Any, Iterable, Mapping, NamedTuple, Union
+from typing import Any, Iterable, Mapping, NamedTuple, Sequence, Union
 
 Data = Union[str, bytes, bytearray, memoryview]
 Duration = Union[float, datetime.timedelta]
 
 _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch")
+_RESULT_FIELDS = {"put_base64": ["etag"], "add_base64": ["value"], "delete_prefix_base64": ["deleted"]}
 
 
 class Item(NamedTuple):
@@ -128,6 +129,19 @@ def parse_etag(text: str) -> int:
     """
     digits = text.strip('W/"')
     return int(digits) if digits.isdecimal() else 0
+
+
+def parse_results(text: bytes, writes: Sequence[Mapping[str, Any]]) -> list[dict[str, int]]:
+    """Parses the response to a transaction with the given encoded writes. Raises ValueError if it isn't one."""
+    results = parse_object(text).get("results")
+    if not isinstance(results, list) or len(results) != len(writes):
+        raise ValueError("wrong number of results")
+
+    for write, result in zip(writes, results):
+        required = {name for op in write for name in _RESULT_FIELDS.get(op, ())}
+        if not isinstance(result, dict) or not required <= result.keys():
+            raise ValueError("incomplete result")
+    return [{name: int(str(value).strip('"')) for name, value in result.items()} for result in results]
 
 
 def parse_object(text: bytes) -> dict[str, Any]:
