@@ -14,6 +14,9 @@
 // address. A write is executed only once, no matter how often it is retried. Callers therefore see no
 // error when the leader dies, and do not need their own retry logic.
 //
+// The exception is a balancer that responds with other_cluster, because the nodes have lost their data.
+// The client then uses only that address until it serves a call again.
+//
 // A call fails with [ErrUnavailable] when its context is done or [Config.Timeout] expires, whichever
 // comes first. If a write may have been executed anyway, the error also matches [ErrOutcomeUnknown].
 // Any other error from the cluster means that nothing was written.

@@ -38,6 +38,7 @@ var (
 
 var (
 	errTooOld          = errors.New("the position of the watch is too old")
+	errOtherCluster    = errors.New("the balancer's backends form another cluster")
 	errKeyReused       = errors.New("the write's series has moved on")
 	errNoRoomForSeries = errors.New("the cluster has no room for a new series")
 )
@@ -69,6 +70,8 @@ func (e *Error) Is(target error) bool {
 		return target == ErrConditionFailed
 	case "too_old":
 		return target == errTooOld
+	case "other_cluster":
+		return target == errOtherCluster
 	case "idempotency_key_reused":
 		return target == errKeyReused
 	case "deduplication_full", "idempotency_share_exceeded":

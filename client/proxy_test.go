@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // This file contains the scenarios with third-party proxies. TestScenarios runs them.
@@ -121,6 +122,53 @@ func lockFailsOnAlteredResponse(f *fixture) {
 		f.t.Errorf("error = %q, want a hint to check the url, and no outage", message)
 	}
 	f.wantAbsent("locks/@a")
+}
+
+// A node would serve the empty cluster that the balancer refuses to.
+func noFallbackAfterOtherCluster(f *fixture) {
+	const refusing, restarting, serving = 0, 1, 2
+	var state, refusals, nodeRequests atomic.Int32
+	target, _ := url.Parse(f.url)
+	cluster := httputil.NewSingleHostReverseProxy(target)
+	balancer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch state.Load() {
+		case refusing:
+			refusals.Add(1)
+			w.Header().Set("Dengine-Outcome", "not-applied")
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_, _ = io.WriteString(w, `{"error":"other_cluster"}`)
+		case restarting:
+			panic(http.ErrAbortHandler)
+		case serving:
+			cluster.ServeHTTP(w, r)
+		}
+	}))
+	f.t.Cleanup(balancer.Close)
+	node := f.proxy(func(*http.Request, string) action {
+		nodeRequests.Add(1)
+		return forward
+	})
+
+	f.do(f.put("@a", "1"))
+	c := f.connectWith(client.Config{URLs: []string{balancer.URL, node}, Timeout: 2 * time.Second})
+	c.want("get @a", "unavailable")
+	state.Store(restarting)
+	c.want("put @a 2", "outcome unknown")
+
+	state.Store(refusing)
+	before := refusals.Load()
+	c.want("watch @", "ok")
+	next := c.start("next")
+	harness.Until(f.t, "the watch to retry", func() bool { return refusals.Load() > before+3 || nodeRequests.Load() > 0 })
+	state.Store(serving)
+	next("@a=1")
+	if n := nodeRequests.Load(); n != 0 {
+		f.t.Errorf("the node received %d requests, want none", n)
+	}
+
+	// Once the balancer has served a call, the client fails over again.
+	state.Store(restarting)
+	c.want("get @a", "1")
 }
 
 // Some proxies reject %2F, so a wait encodes slashes only if a proxy might normalize the path.

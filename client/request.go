@@ -141,6 +141,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 // run is the retry loop. It makes attempts until one is definitive or the call runs out of time.
 func (rt *retrier) run(ctx context.Context) (response, error) {
 	for rt.waitForNextAttempt(ctx) {
+		rt.server = rt.client.rotation.allowed(rt.server)
 		result := rt.attempt(ctx)
 		resp := result.resp
 		if result.err == nil && resp.status == 0 { // the batch left the call out

@@ -16,6 +16,7 @@ type rotation struct {
 	mu           sync.Mutex
 	current      int
 	served       bool          // current has served a call since we switched to it
+	pinned       bool          // see pin
 	gaveUp       bool          // see failing
 	waited       time.Duration // total time spent waiting on current since it last served a call
 	countedUntil time.Time     // waits up to this time have already been counted
@@ -26,6 +27,25 @@ func (r *rotation) first() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.current
+}
+
+// pin keeps all calls at address i until it serves one. The balancer there has found that the nodes
+// form another cluster, which the other addresses may lead to.
+func (r *rotation) pin(i int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.switchTo(i, false)
+	r.pinned = true
+}
+
+// allowed returns i, unless the client is pinned to another address.
+func (r *rotation) allowed(i int) int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.pinned {
+		return r.current
+	}
+	return i
 }
 
 // markFailing records that a batch was rejected, without switching addresses.
@@ -48,8 +68,9 @@ func (r *rotation) failing() bool {
 func (r *rotation) recordServed(i int, failedOver bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if i == r.current || failedOver || !r.served {
+	if i == r.current || !r.pinned && (failedOver || !r.served) {
 		r.switchTo(i, true)
+		r.pinned = false
 	}
 }
 
@@ -72,7 +93,10 @@ func (r *rotation) recordFailure(i int, timedOut bool, waitingSince time.Time) b
 		return false
 	}
 
-	r.switchTo((i+1)%r.size, false)
+	if !r.pinned {
+		i = (i + 1) % r.size
+	}
+	r.switchTo(i, false)
 	return true
 }
 
