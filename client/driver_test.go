@@ -169,6 +169,9 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 	case "delete-prefix":
 		deleted, err := d.db.DeletePrefix(ctx, key)
 		return fmt.Sprint(deleted), err
+	case "delete-all":
+		deleted, err := d.db.DeleteAll(ctx)
+		return fmt.Sprint(deleted), err
 	case "next":
 		items, err, _ := d.next()
 		if errors.Is(err, context.Canceled) {

@@ -21,6 +21,7 @@ type Op struct {
 	value       string // only for puts
 	ttl         time.Duration
 	extraFields string // any other JSON fields, with a leading comma
+	deletesAll  bool   // allows an empty prefix
 }
 
 // encode returns op as a JSON object for POST /kv/txn. It avoids encoding/json, which would account
@@ -69,8 +70,11 @@ func Put(key, value string, ttl time.Duration) Op {
 func Delete(key string) Op { return Op{name: "delete", key: key} }
 
 // DeletePrefix returns a write that removes all keys with the given prefix. The result contains the
-// number of keys removed. An empty prefix matches every key. See [Client.DeletePrefix] for limits.
+// number of keys removed. The prefix must not be empty. See [Client.DeletePrefix] for limits.
 func DeletePrefix(prefix string) Op { return Op{name: "delete_prefix", key: prefix} }
+
+// DeleteAll is like [DeletePrefix], but removes every key.
+func DeleteAll() Op { return Op{name: "delete_prefix", deletesAll: true} }
 
 // Add returns a write that adds n to a key's decimal value. A missing key counts as 0. The result
 // contains the sum and the new ETag.
@@ -98,10 +102,16 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 // DeletePrefix atomically removes all keys with the given prefix and returns how many there were. See
 // [Client.Do] for possible errors.
 //
-// An empty prefix matches every key. If more than 10,000 keys match, DeletePrefix fails and removes
-// nothing; use [Client.List] and delete the keys in pages instead.
+// The prefix must not be empty; see [Client.DeleteAll]. If more than 10,000 keys match, DeletePrefix
+// fails and removes nothing; use [Client.List] and delete the keys in pages instead.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
 	result, err := c.doOne(ctx, DeletePrefix(prefix))
+	return result.Deleted, err
+}
+
+// DeleteAll is like [Client.DeletePrefix], but removes every key.
+func (c *Client) DeleteAll(ctx context.Context) (deleted int, err error) {
+	result, err := c.doOne(ctx, DeleteAll())
 	return result.Deleted, err
 }
 
@@ -141,11 +151,12 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 func (c *Client) Do(ctx context.Context, ops ...Op) (results []Result, err error) {
 	var keys []keySpan
 	for _, op := range ops {
-		switch op.name {
-		case "":
+		switch {
+		case op.name == "":
 			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
-		case "key":
-		default:
+		case op.name == "delete_prefix" && op.key == "" && !op.deletesAll:
+			return nil, errors.New("the prefix is empty, which matches every key; use DeleteAll if you mean to delete them all")
+		case op.name != "key":
 			keys = append(keys, keySpan{op.key, op.name == "delete_prefix"})
 		}
 	}

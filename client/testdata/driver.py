@@ -105,7 +105,12 @@ def run(verb, key="", value="", extra=""):
     if verb == "add":
         return str(db.add(key, int(value), ttl=float(extra or 0)))
     if verb == "delete-prefix":
-        return str(db.delete_prefix(key))
+        try:
+            return str(db.delete_prefix(key))
+        except ValueError:
+            return "error"
+    if verb == "delete-all":
+        return str(db.delete_all())
     if verb == "next":
         items = next(stream, None)
         return "ended" if items is None else format_items(items)

@@ -108,10 +108,14 @@ class Client:
     def delete_prefix(self, prefix: Data) -> int:
         """Atomically removes all keys with a prefix and returns how many there were. See txn() for errors.
 
-        An empty prefix matches every key. If more than 10,000 keys match, the call fails and
-        removes nothing; use list() and delete the keys in pages instead.
+        Raises ValueError if the prefix is empty; see delete_all(). If more than 10,000 keys match, the call
+        fails and removes nothing; use list() and delete the keys in pages instead.
         """
         return self.txn([{"delete_prefix": prefix}])[0]["deleted"]
+
+    def delete_all(self) -> int:
+        """Like delete_prefix(), but removes every key."""
+        return self.txn([{"delete_all": True}])[0]["deleted"]
 
     def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
         """Executes the writes in order, atomically and exactly once, if all checks pass.
@@ -120,15 +124,15 @@ class Client:
                    {"key": "users/alice", "exists": False})
 
         A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix},
-        {"add": key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. "by" is required, and "ttl" is optional
-        except for touch. Touch sets a new TTL without changing the value or ETag, and raises
-        ConditionFailed if the key does not exist.
+        {"delete_all": True}, {"add": key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. "by" is required,
+        and "ttl" is optional except for touch. Touch sets a new TTL without changing the value or ETag, and
+        raises ConditionFailed if the key does not exist.
 
         A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and requires read permission on
         the key. Type checkers cannot validate these dicts; the cluster rejects invalid fields at run time.
 
         Returns one result per write, containing "etag" for put and add, "value" (the sum) for add, and
-        "deleted" (the number of keys) for delete_prefix.
+        "deleted" (the number of keys) for delete_prefix and delete_all.
 
         Raises ConditionFailed if any checks fail, and lists them in its failed attribute. OutcomeUnknown
         means that the writes may have been executed. Any other Error means that nothing was written.

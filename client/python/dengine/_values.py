@@ -80,7 +80,13 @@ def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
 
     encoded: dict[str, Any] = {}
     for name, value in op.items():
-        if name in _BYTE_FIELDS:
+        if name == "delete_prefix" and not to_bytes(value, "prefix"):
+            raise ValueError("the prefix is empty, which matches every key; use delete_all if you mean to delete them all")
+        if name == "delete_all":
+            if value is not True:
+                raise ValueError(f"delete_all is {value!r}: want True")
+            encoded["delete_prefix_base64"] = ""
+        elif name in _BYTE_FIELDS:
             encoded[name + "_base64"] = to_base64(value, "value" if name == "value" else "key")
         elif name == "etag" and to_int(value, name) == 0:
             encoded["exists"] = False

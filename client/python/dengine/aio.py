@@ -95,6 +95,10 @@ class Client:
         """Atomically removes all keys with a prefix and returns how many there were."""
         return await self._run(lambda: self._db.delete_prefix(prefix))
 
+    async def delete_all(self) -> int:
+        """Like delete_prefix(), but removes every key."""
+        return await self._run(self._db.delete_all)
+
     async def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
         """Executes the writes in order, atomically and exactly once, if all checks pass."""
         writes = tuple(writes)
