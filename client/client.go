@@ -73,61 +73,14 @@ package client
 import (
 	"cmp"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
-	"net/url"
 	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync/atomic"
 	"time"
-)
-
-// Config configures a [Client]. The zero value connects to the cluster specified in the environment or,
-// failing that, to the balancer on this machine.
-type Config struct {
-	// URLs lists the balancers or nodes to connect to, each as HOST:PORT or a URL. It defaults to the
-	// comma-separated list in DENGINE_URL, or to 127.0.0.1:8080 if that is unset.
-	URLs []string
-
-	// Token is the access token's secret. It defaults to DENGINE_TOKEN.
-	Token string
-
-	// Certs is the path of ca.crt or of its directory. The CAs in that file are trusted in addition to
-	// the system's. If set, addresses without a scheme use TLS. It defaults to DENGINE_CERTS unless
-	// Transport is set.
-	Certs string
-
-	// Transport, if set, is used to send requests, for example with a custom dialer or TLS
-	// configuration. It cannot be combined with Certs and must not retry requests. If it has a
-	// CloseIdleConnections method, the client calls it after a connection fails. The client cannot
-	// withdraw a pending write through a custom transport, so a write that times out while waiting for
-	// a leader fails with ErrOutcomeUnknown. A custom transport also disables batching and the limits
-	// on concurrent calls.
-	Transport http.RoundTripper
-
-	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is
-	// long enough for a failover, but not for very slow disks. Writes are never retried for more than
-	// 5 minutes, because the cluster only remembers them for 10.
-	Timeout time.Duration
-
-	// Consistency applies to Get, GetMany and List. It defaults to Linearizable, regardless of the
-	// cluster's default. Locks, registrations, watches and Wait are always linearizable.
-	Consistency Consistency
-}
-
-// Consistency specifies how up to date the result of a read must be.
-type Consistency string
-
-const (
-	// Linearizable reads see every write that was acknowledged before they started.
-	Linearizable Consistency = "linearizable"
-	// Eventual reads are cheaper but may miss recent writes, even the client's own. Do not use them for
-	// data protected by a lock.
-	Eventual Consistency = "eventual"
 )
 
 const defaultTimeout = 15 * time.Second
@@ -137,7 +90,7 @@ const defaultTimeout = 15 * time.Second
 // of inactivity, or when the Client is garbage collected.
 type Client struct {
 	urls        []string
-	token       string
+	token       func() string // a function, so that printing a Client cannot reveal the secret
 	transport   http.RoundTripper
 	unpooled    http.RoundTripper // like transport, but always opens a new connection unless the transport is custom
 	timeout     time.Duration
@@ -153,8 +106,9 @@ type Client struct {
 // New returns a client, or an error if the configuration is invalid. It does not connect to the
 // cluster.
 func New(cfg Config) (*Client, error) {
+	token := strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN")))
 	c := &Client{
-		token:       strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN"))),
+		token:       func() string { return token },
 		transport:   cfg.Transport,
 		unpooled:    cfg.Transport,
 		timeout:     cmp.Or(cfg.Timeout, defaultTimeout),
@@ -166,13 +120,13 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("timeout is %v: want a positive duration", c.timeout)
 	case c.consistency != Linearizable && c.consistency != Eventual:
 		return nil, fmt.Errorf("consistency is %q: want %s or %s", c.consistency, Linearizable, Eventual)
-	case strings.ContainsFunc(c.token, func(r rune) bool { return r < ' ' || r > '~' }):
+	case strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }):
 		return nil, errors.New("the token contains a line break or other special character; pass only the secret")
 	case cfg.Transport != nil && cfg.Certs != "":
 		return nil, errors.New("the Transport and Certs settings are mutually exclusive; configure the CAs in the transport")
 	}
 
-	scheme := "http://"
+	var requireTLS bool
 	if c.transport == nil {
 		transport := newTransport()
 		if certs := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); certs != "" {
@@ -181,7 +135,7 @@ func New(cfg Config) (*Client, error) {
 				return nil, err
 			}
 			transport.TLSClientConfig = &tls.Config{RootCAs: roots}
-			scheme = "https://"
+			requireTLS = true
 		}
 
 		unpooled := transport.Clone()
@@ -196,49 +150,17 @@ func New(cfg Config) (*Client, error) {
 		addresses = strings.Split(cmp.Or(os.Getenv("DENGINE_URL"), "127.0.0.1:8080"), ",")
 	}
 	for _, address := range addresses {
-		rawURL := strings.TrimRight(strings.TrimSpace(address), "/")
-		if !strings.Contains(rawURL, "://") {
-			rawURL = scheme + rawURL
-		}
-		if !isServerURL(rawURL) {
-			return nil, fmt.Errorf("url %q: want a single HOST:PORT or an http or https URL", address)
+		rawURL, err := parseAddress(address, requireTLS)
+		if err != nil {
+			return nil, err
 		}
 		c.urls = append(c.urls, rawURL)
 	}
 
 	c.rotation.size = len(c.urls)
-	c.pool = poolFor(c.urls, c.token, cfg.Transport)
+	c.pool = poolFor(c.urls, token, cfg.Transport)
 	if cfg.Transport == nil {
 		c.reads, c.writes = newBatchers(c.consistency, len(c.urls))
 	}
 	return c, nil
-}
-
-func isServerURL(rawURL string) bool {
-	u, err := url.Parse(rawURL)
-	if err != nil || strings.ContainsAny(rawURL, ",?#@") {
-		return false
-	}
-	return u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
-}
-
-// loadRootCAs returns a pool containing the system's CAs and those in file. If file is a directory, it
-// reads the ca.crt in it.
-func loadRootCAs(file string) (*x509.CertPool, error) {
-	if info, err := os.Stat(file); err == nil && info.IsDir() {
-		file = filepath.Join(file, "ca.crt")
-	}
-	pem, err := os.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("certs: %w", err)
-	}
-
-	roots, err := x509.SystemCertPool()
-	if err != nil {
-		roots = x509.NewCertPool()
-	}
-	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("certs: no PEM certificate found in %s", file)
-	}
-	return roots, nil
 }

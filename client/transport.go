@@ -172,8 +172,8 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	if r.ifNoneMatch != 0 {
 		req.Header.Set("If-None-Match", `"`+strconv.FormatUint(r.ifNoneMatch, 10)+`"`)
 	}
-	if c.token != "" {
-		req.Header.Set("Authorization", "Bearer "+c.token)
+	if token := c.token(); token != "" {
+		req.Header.Set("Authorization", "Bearer "+token)
 	}
 
 	resp, err := r.transport.RoundTrip(req)

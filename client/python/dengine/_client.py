@@ -36,9 +36,9 @@ class Client:
         """Creates a client without connecting. Raises TypeError, ValueError or OSError if a setting is invalid.
 
         url gives the addresses of balancers or nodes, as a list or a comma-separated string. token is the
-        access token's secret. certs is the path of ca.crt or its directory; if set, addresses without a
-        scheme use TLS. They default to DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and DENGINE_CERTS.
-        ca.crt is read only once, so restart your application after changing the cluster's CA.
+        access token's secret. certs is the path of ca.crt or its directory; if set, all addresses use TLS,
+        and http:// is an error. They default to DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and
+        DENGINE_CERTS. ca.crt is read only once, so restart your application after changing the cluster's CA.
 
         timeout limits the total duration of a call, including retries; None means no limit. The default is
         long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
