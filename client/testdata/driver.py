@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import datetime
+import gc
 import itertools
 import logging
 import os
@@ -65,6 +66,31 @@ def enter_lock():
         return "rejected"
 
 
+def daemonise(key, then):
+    """Replaces a used client's descriptors with the application's own, and checks that those stay open."""
+    if child := os.fork():
+        return "ok" if os.waitpid(child, 0)[1] == 0 else "the client interfered with the application's descriptors"
+
+    status = 1
+    try:
+        client = dengine.Client(url)
+        client.get(key)
+        os.closerange(3, 64)
+        pairs = [socket.socketpair() for _ in range(8)]
+        if then == "use":
+            client.get(key)
+        del client
+        gc.collect()
+
+        for pair in pairs:
+            for sender, receiver in pair, pair[::-1]:
+                sender.send(b"x")
+                assert receiver.recv(2) == b"x" and os.get_blocking(receiver.fileno())
+        status = 0
+    finally:
+        os._exit(status)
+
+
 def run(verb, key="", value="", extra=""):
     global watch, stream, lock, registration
 
@@ -123,6 +149,9 @@ def run(verb, key="", value="", extra=""):
         if child == 0:
             os._exit(0 if ok else 1)
         return "ok" if os.waitpid(child, 0)[1] == 0 and ok else "parent and child received each other's responses"
+
+    if verb == "daemonise":
+        return daemonise(key, value)
 
     if verb == "add-after-fork":  # both processes send the same writes
         child = os.fork()
