@@ -281,6 +281,47 @@ func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
 	eventually(t, "the backend connection to close", func() bool { return backend.closed.Load() == 1 })
 }
 
+// The backend's idle timeout expires just as each connection's second request arrives.
+func TestUnrepeatableRequestAvoidsConnectionThatMayBeClosing(t *testing.T) {
+	t.Parallel()
+	cfg := serviceConfig(t, rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		if _, _, err := readRequest(r); err == nil {
+			_, _ = io.WriteString(c, homePage)
+			_, _ = r.Peek(1)
+		}
+	}))
+	lb.Tune(&cfg).AssumedIdleTimeout = time.Nanosecond
+	lb.Tune(&cfg).MaxBufferedBody = 10
+	cfg.ReadPaths = []string{"POST /search"}
+	bal := startBalancer(t, cfg)
+
+	c := client(t)
+	wantOK(t, do(t, c, "GET", bal.url("/"), ""), "home")
+	wantOK(t, do(t, c, "POST", bal.url("/"), ""), "home")
+	wantOK(t, do(t, c, "POST", bal.url("/"), "a"), "home")
+	wantOK(t, do(t, c, "POST", bal.url("/"), "a"), "home")
+	wantOK(t, do(t, c, "POST", bal.url("/search"), "too large to be buffered"), "home")
+}
+
+func TestAnnouncedIdleTimeoutOverridesAssumedOne(t *testing.T) {
+	t.Parallel()
+	var opened atomic.Int64
+	cfg := serviceConfig(t, rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		opened.Add(1)
+		for _, _, err := readRequest(r); err == nil; _, _, err = readRequest(r) {
+			_, _ = io.WriteString(c, "HTTP/1.1 204 No Content\r\nKeep-Alive: timeout=600\r\n\r\n")
+		}
+	}))
+	lb.Tune(&cfg).AssumedIdleTimeout = time.Nanosecond
+	bal := startBalancer(t, cfg)
+
+	c := client(t)
+	for range 3 {
+		wantStatus(t, do(t, c, "POST", bal.url("/"), "a"), http.StatusNoContent)
+	}
+	wantEqual(t, "backend connections", opened.Load(), 1)
+}
+
 // The backend rejects an upload without reading it or closing the connection. The client should
 // receive the rejection immediately rather than after the backend timeout.
 func TestUploadRejectionIsRelayedImmediately(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
@@ -41,6 +43,9 @@ type Response struct {
 	Length    int    // body length in bytes, http1.Chunked or http1.Unframed
 	KeepAlive bool   // the connection can be reused once the body has been read
 	Upgrade   []byte // the protocol being switched to, if Status is 101
+
+	// IdleTimeout is how long the backend says that it keeps an idle connection open, or zero if it doesn't say.
+	IdleTimeout time.Duration
 
 	// These fields come from headers that dengine nodes set.
 	FromNode   bool
@@ -199,6 +204,7 @@ func (r *Response) checkLines(head []byte) error {
 func (r *Response) readFields() error {
 	r.options = r.options[:0]
 	r.Upgrade = nil
+	r.IdleTimeout = 0
 	r.FromNode = false
 	r.Buffered = false
 	r.ErrorCode = nil
@@ -210,6 +216,8 @@ func (r *Response) readFields() error {
 		switch {
 		case http1.EqualFold(name, fasthttp.HeaderConnection):
 			r.options.add(value)
+		case http1.EqualFold(name, fasthttp.HeaderKeepAlive):
+			r.readKeepAlive(value)
 		case http1.EqualFold(name, fasthttp.HeaderUpgrade):
 			r.Upgrade = value
 		case http1.EqualFold(name, fasthttp.HeaderWWWAuthenticate) && usesConnectionAuth(value),
@@ -238,6 +246,19 @@ func (r *Response) readFields() error {
 		return badResponse("too many Connection options")
 	}
 	return nil
+}
+
+// readKeepAlive extracts the timeout from a Keep-Alive header such as "timeout=5, max=100". An invalid one
+// is ignored.
+func (r *Response) readKeepAlive(value []byte) {
+	for parameter := range http1.Elements(value) {
+		name, number, _ := bytes.Cut(parameter, []byte("="))
+		seconds, err := fasthttp.ParseUint(bytes.Trim(number, `" `))
+		if err == nil && http1.EqualFold(bytes.TrimSpace(name), "timeout") {
+			r.IdleTimeout = time.Duration(min(seconds, math.MaxInt32)) * time.Second
+			r.KeepAlive = r.KeepAlive && seconds > 0
+		}
+	}
 }
 
 // CheckSequence verifies that r is the response to the write with the given sequence number. Nodes

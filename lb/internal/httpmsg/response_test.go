@@ -4,9 +4,11 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
+	"math"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/valyala/fasthttp"
@@ -56,6 +58,34 @@ func TestOnlyValidResponseHeadersAreForwarded(t *testing.T) {
 		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
 		if got != want+"\r\n" {
 			t.Errorf("%q was forwarded as %q, want %q", in, got, want+"\r\n")
+		}
+	}
+}
+
+func TestKeepAliveTimeoutIsParsed(t *testing.T) {
+	t.Parallel()
+	var r Response // reused, as it is between requests
+	for _, tt := range []struct {
+		value    string
+		timeout  time.Duration
+		reusable bool
+	}{
+		{"timeout=5", 5 * time.Second, true},
+		{"max=100", 0, true},
+		{`max=100, Timeout = "2"`, 2 * time.Second, true},
+		{"timeout=-1", 0, true},
+		{"timeout=0", 0, false},
+		{"timeout=99999999999999", math.MaxInt32 * time.Second, true},
+	} {
+		in := "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nkeep-alive: " + tt.value + "\r\n\r\n"
+		if err := r.Read(bufio.NewReader(strings.NewReader(in)), Expectation{}, nil); err != nil {
+			t.Fatalf("Read(%q): %v", in, err)
+		}
+		if r.IdleTimeout != tt.timeout {
+			t.Errorf("%s: IdleTimeout = %v, want %v", tt.value, r.IdleTimeout, tt.timeout)
+		}
+		if r.KeepAlive != tt.reusable {
+			t.Errorf("%s: KeepAlive = %v, want %v", tt.value, r.KeepAlive, tt.reusable)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
@@ -77,6 +78,40 @@ func (p *Pool) awaitWaiters(t *testing.T, n int) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%d requests are waiting for a connection, want %d", got, n)
 		}
+	}
+}
+
+func TestConnectionIsNotUsedCloseToBackendsIdleTimeout(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		announced, idle time.Duration
+		isFinal, reused bool
+	}{
+		{0, time.Minute, true, true},
+		{0, 30 * time.Minute, true, false},
+		{0, 30 * time.Minute, false, true},
+		{10 * time.Minute, 5 * time.Minute, true, false},
+		{10 * time.Minute, 5 * time.Minute, false, false},
+		{5 * time.Hour, 2 * time.Hour, true, true},
+	} {
+		limits := testLimits(1)
+		limits.AssumedIdleTimeout = time.Hour
+		p := newTestPool(idleBackend(t), limits)
+		t.Cleanup(p.Close)
+
+		first := mustGet(t, p)
+		first.RecordResponse(&httpmsg.Response{IdleTimeout: tt.announced})
+		first.answered = first.answered.Add(-tt.idle)
+		p.Put(first)
+
+		second, err := p.Get(t.Context(), Want{IsFinal: tt.isFinal}, time.Now().Add(time.Minute))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if reused := second == first; reused != tt.reused {
+			t.Errorf("case %+v: connection reused = %v", tt, reused)
+		}
+		p.Drop(second)
 	}
 }
 

@@ -48,4 +48,8 @@ type Settings struct {
 	BackendConns       int
 	BackendIdleConns   int           // maximum idle connections per backend
 	BackendIdleTimeout time.Duration // how long an idle connection is kept open
+
+	// AssumedIdleTimeout is how soon a backend may close an idle connection if it does not say. The
+	// shortest default that we know of is gunicorn's 2 s.
+	AssumedIdleTimeout time.Duration
 }

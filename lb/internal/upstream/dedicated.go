@@ -21,7 +21,12 @@ func (t *Trip) sendDedicated() Result {
 	if t.deadline.Before(connectBy) {
 		connectBy = t.deadline
 	}
-	want := pool.Want{Client: t.req.ClientAddr, Owner: t.req.Client.Conn(), NeedsNew: t.order.NeedsNewConn}
+	want := pool.Want{
+		Client:   t.req.ClientAddr,
+		Owner:    t.req.Client.Conn(),
+		NeedsNew: t.order.NeedsNewConn,
+		IsFinal:  t.req.Upload != nil || (!t.req.IsRead && t.order.Sequence == 0),
+	}
 	conn, err := conns.Get(t.env.DialCtx, want, connectBy)
 	if err != nil {
 		return t.unreachable(err)
@@ -101,6 +106,7 @@ func (t *Trip) roundTrip(conn *pool.Conn) error {
 	t.phase = waiting
 
 	if err == nil {
+		conn.RecordResponse(response)
 		err = t.acceptResponse(conn)
 	}
 	if err != nil || t.uploadFailed() {
