@@ -9,10 +9,10 @@ import (
 // serviceReport builds a Report for a backend that is not a dengine node. The role is derived from
 // status codes and any patterns, starting with the response on the primary path.
 func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
-	if err := p.checkStopping(primary); err != nil {
+	if err := p.checkRunning(primary); err != nil {
 		return Report{}, err
 	}
-	primary, err := match(primary, p.checks.PrimaryMatch)
+	primary, err := match(p.checkPromoted(primary), p.checks.PrimaryMatch)
 	if err != nil {
 		return Report{}, err
 	}
@@ -99,16 +99,8 @@ func (p *Prober) getReplica(ctx context.Context, path string, primary response) 
 		return response{}, err
 	}
 
-	if err := p.checkStopping(resp); err != nil || path != p.checks.ReplicaPath {
+	if err := p.checkRunning(resp); err != nil || path != p.checks.ReplicaPath {
 		return resp, err
 	}
 	return match(resp, p.checks.ReplicaMatch)
-}
-
-// checkStopping returns errStopping if resp is from a database that is shutting down.
-func (p *Prober) checkStopping(resp response) error {
-	if p.checks.IsDatabase && resp.isStopping() {
-		return fmt.Errorf("check %s: %w", p.addr, errStopping)
-	}
-	return nil
 }

@@ -1,10 +1,12 @@
 // Command patroni measures how long PostgreSQL is unavailable for writes during a Patroni
-// switchover, and after the primary's host dies. It compares "dengine-lb --tcp" with HAProxy,
-// configured as in Patroni's documentation. Run it with "make patroni".
+// switchover, during a restart of the primary, and after the primary's host dies. One of the two
+// servers has the tag noloadbalance. It compares "dengine-lb --tcp" with HAProxy, configured as in
+// Patroni's documentation. Run it with "make patroni".
 //
 // It exits with status 1 unless all of the following hold for dengine-lb:
 //
 //   - No client is refused or gets a read-only transaction.
+//   - During the restart, no client is told that the database is starting or shutting down.
 //   - Switchovers stall clients for less than half as long as with HAProxy.
 //   - A dead host stalls clients for no longer than with HAProxy.
 package main
@@ -41,8 +43,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// compare performs several switchovers, kills the primary's host, and prints the impact on each
-// balancer's clients.
+// compare performs several switchovers, restarts the primary, kills its host, and prints the impact on
+// each balancer's clients.
 func compare(t harness.T, stdout io.Writer, program string, switchovers int) error {
 	s := startServers(t, program)
 	balancers := []*balancer{{name: "dengine-lb", addr: startDengine(t, s)}, {name: "HAProxy", addr: startHAProxy(t, s)}}
@@ -69,17 +71,24 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 	}
 	ourSwitchovers, theirSwitchovers := ours.totalStall, theirs.totalStall
 
+	notReadyBefore := ours.errorCounts[notReady]
+	measure(s[0].name+" restarts", func() { s[0].restart(t) })
+	s[0].waitForReplica(t, s[1])
+	rejectedInRestart := ours.errorCounts[notReady] - notReadyBefore
+	oursBeforeCrash, theirsBeforeCrash := ours.totalStall, theirs.totalStall
+
 	measure("host of "+s[0].name+" dies", func() { s[0].powerOff(t) })
 	fmt.Fprint(stdout, stats.Table(
 		[]string{"event", "through", "longest time without an insert", "refused", "read-only", "starting or shutting down"}, rows))
 
-	ourCrash, theirCrash := ours.totalStall-ourSwitchovers, theirs.totalStall-theirSwitchovers
-	sawErrors := ours.errorCounts[refused]+ours.errorCounts[readOnly] > 0
+	ourCrash, theirCrash := ours.totalStall-oursBeforeCrash, theirs.totalStall-theirsBeforeCrash
+	sawErrors := ours.errorCounts[refused]+ours.errorCounts[readOnly]+rejectedInRestart > 0
 	slowSwitchovers := switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers
 	if sawErrors || slowSwitchovers || ourCrash > theirCrash {
-		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers "+
+		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %d rejected during the restart, %v without inserts in switchovers "+
 			"and %v after the host's death; HAProxy: %v and %v",
-			ours.errorCounts[refused], ours.errorCounts[readOnly], ourSwitchovers, ourCrash, theirSwitchovers, theirCrash)
+			ours.errorCounts[refused], ours.errorCounts[readOnly], rejectedInRestart,
+			ourSwitchovers, ourCrash, theirSwitchovers, theirCrash)
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 // A server is a simulated host running PostgreSQL under Patroni.
 type server struct {
 	name, ip string
+	noReads  bool             // it has the tag noloadbalance, so its /replica never passes
 	host     *harness.Process // killing this process kills everything on the host
 }
 
@@ -33,6 +34,7 @@ var patroniConfig = template.Must(template.New("patroni").Parse(`
 scope: demo
 name: {{.Name}}
 restapi: {listen: "{{.IP}}:8008", connect_address: "{{.IP}}:8008"}
+tags: {noloadbalance: {{.NoReads}}}
 etcd3: {host: "{{.Etcd}}"}
 bootstrap:
   dcs: {postgresql: {use_pg_rewind: true, parameters: {max_connections: 50, shared_buffers: 32MB}}}
@@ -78,11 +80,14 @@ func startServers(t harness.T, program string) [2]*server {
 	}
 
 	startEtcd(t, filepath.Join(dir, "etcd"))
-	servers := [2]*server{{name: "pg1", ip: "10.0.0.1"}, {name: "pg2", ip: "10.0.0.2"}}
+	servers := [2]*server{{name: "pg1", ip: "10.0.0.1"}, {name: "pg2", ip: "10.0.0.2", noReads: true}}
 	for _, s := range servers {
 		serverDir := filepath.Join(dir, s.name)
 		var config bytes.Buffer
-		data := map[string]string{"Name": s.name, "IP": s.ip, "Etcd": etcdAddr, "Programs": binDirs[len(binDirs)-1], "Dir": serverDir}
+		data := map[string]any{
+			"Name": s.name, "IP": s.ip, "NoReads": s.noReads,
+			"Etcd": etcdAddr, "Programs": binDirs[len(binDirs)-1], "Dir": serverDir,
+		}
 		if err := patroniConfig.Execute(&config, data); err != nil {
 			t.Fatal(err)
 		}
@@ -179,6 +184,18 @@ func (s *server) switchOver(t harness.T, to *server) {
 	}
 	if resp.Status != http.StatusOK {
 		t.Fatalf("switchover: status = %d, want 200; body: %s", resp.Status, resp.Body)
+	}
+}
+
+// restart asks Patroni to restart PostgreSQL on s, which keeps its role.
+func (s *server) restart(t harness.T) {
+	t.Helper()
+	resp, err := harness.Do(http.DefaultClient, http.MethodPost, "http://"+s.ip+patroniPort+"/restart", "{}")
+	if err != nil {
+		t.Fatalf("restart: %v", err)
+	}
+	if resp.Status != http.StatusOK {
+		t.Fatalf("restart: status = %d, want 200; body: %s", resp.Status, resp.Body)
 	}
 }
 
