@@ -1,0 +1,160 @@
+// Package etcd runs the installed etcd behind dengine-lb, using the commands in
+// docs/guides/other-services.md. It is shared by their test and their benchmark.
+package etcd
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// A Cluster is three etcd members with default timeouts that require client certificates.
+type Cluster struct {
+	Members []*harness.Process // HTTP is the client address
+	// CA is the path of the CA's certificate. ClientCert and ClientKey are those of a key pair that
+	// the members accept.
+	CA, ClientCert, ClientKey string
+
+	t      harness.T
+	client *http.Client
+}
+
+// Start starts a cluster and waits for it to elect a leader.
+func Start(t harness.T) *Cluster {
+	t.Helper()
+	program, err := harness.LookPath("etcd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	c := &Cluster{t: t}
+	c.issueCerts(dir)
+
+	clientAddrs, peerAddrs := harness.FreePorts(t, 3), harness.FreePorts(t, 3)
+	var peers []string
+	for i, addr := range peerAddrs {
+		peers = append(peers, fmt.Sprintf("etcd%d=http://%s", i+1, addr))
+	}
+
+	for i, addr := range clientAddrs {
+		name, peerURL, _ := strings.Cut(peers[i], "=")
+		p := harness.StartProcess(t, dir, program, []string{
+			"--name", name, "--initial-cluster", strings.Join(peers, ","),
+			"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
+			"--listen-client-urls", "https://" + addr, "--advertise-client-urls", "https://" + addr,
+			"--cert-file", "member/node.crt", "--key-file", "member/node.key", "--client-cert-auth", "--trusted-ca-file", c.CA,
+		}, "ETCD_UNSUPPORTED_ARCH="+runtime.GOARCH)
+		t.Cleanup(p.Kill) // on SIGTERM, the last leader would spend seconds trying to hand over
+		p.Name, p.HTTP = name, addr
+		c.Members = append(c.Members, p)
+	}
+
+	c.Leader()
+	return c
+}
+
+// issueCerts writes one certificate for the members and one for clients to dir.
+func (c *Cluster) issueCerts(dir string) {
+	c.t.Helper()
+	_, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "member"}, certs.Host{Kind: certs.Balancer, Name: "client"})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.CA = filepath.Join(dir, "ca.crt")
+	c.ClientCert, c.ClientKey = filepath.Join(dir, "client/lb.crt"), filepath.Join(dir, "client/lb.key")
+
+	store, err := certs.Open(filepath.Join(dir, "client"), certs.Balancer, time.Now, zap.NewNop())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.client = &http.Client{
+		Timeout:   5 * time.Second,
+		Transport: &http.Transport{TLSClientConfig: store.Client(certs.Node, "member"), DisableKeepAlives: true},
+	}
+}
+
+// Leader waits until every member has a leader and exactly one claims to be it, and returns that one.
+func (c *Cluster) Leader() (leader *harness.Process) {
+	c.t.Helper()
+	harness.Eventually(c.t, "etcd's members to agree on a leader", func() error {
+		leaders := 0
+		for _, p := range c.Members {
+			resp, err := harness.Do(c.client, http.MethodGet, "https://"+p.HTTP+"/metrics", "")
+			if err != nil {
+				return err
+			}
+			if !strings.Contains(resp.Body, "\netcd_server_has_leader 1") {
+				return errors.New(p.Name + " has no leader")
+			}
+			if strings.Contains(resp.Body, "\netcd_server_is_leader 1") {
+				leader = p
+				leaders++
+			}
+		}
+
+		if leaders != 1 {
+			return fmt.Errorf("%d members claim to be the leader", leaders)
+		}
+		return nil
+	})
+	return leader
+}
+
+// A Recipe identifies one of the guide's commands.
+type Recipe struct {
+	start    string // how the command starts
+	identity string // the name of the client certificate in the certs directory
+}
+
+// TCP returns the recipe that forwards connections.
+func TCP() Recipe { return Recipe{"dengine-lb --tcp --listen :2379", "health"} }
+
+// Gateway returns the recipe that forwards requests to the JSON gateway.
+func Gateway() Recipe { return Recipe{"dengine-lb --certs certs --tls off --read-path", "backend"} }
+
+// StartBalancer follows a recipe from the guide in the repository at root, changing only the addresses.
+// The result's HTTP field is the balancer's client address, and Health is its admin address.
+func (c *Cluster) StartBalancer(root string, recipe Recipe) *harness.Process {
+	c.t.Helper()
+	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/other-services.md"))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	command := string(regexp.MustCompile(regexp.QuoteMeta(recipe.start) + "[^`]*").Find(guide))
+	if command == "" {
+		c.t.Fatalf("the guide has no command that starts with %q", recipe.start)
+	}
+
+	ports := harness.FreePorts(c.t, 2)
+	command = strings.Replace(command, "--listen :2379", "", 1)
+	for _, p := range c.Members {
+		command = strings.ReplaceAll(command, p.Name+":2379", p.HTTP)
+	}
+
+	dir := c.t.TempDir()
+	err = errors.Join(
+		os.Mkdir(filepath.Join(dir, "certs"), 0o700),
+		os.Symlink(c.CA, filepath.Join(dir, "certs/ca.crt")),
+		os.Symlink(c.ClientCert, filepath.Join(dir, "certs", recipe.identity+".crt")),
+		os.Symlink(c.ClientKey, filepath.Join(dir, "certs", recipe.identity+".key")),
+	)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+
+	p := harness.StartProcess(c.t, dir, "/bin/sh", []string{"-c", "exec " + command},
+		"PATH="+harness.Programs(c.t), "DENGINE_LB_LISTEN="+ports[0], "DENGINE_LB_ADMIN_LISTEN="+ports[1])
+	p.Name, p.HTTP, p.Health = "dengine-lb", ports[0], ports[1]
+	harness.WaitForPort(c.t, p.Name, p.Health)
+	return p
+}
