@@ -68,7 +68,7 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 		return nil
 	}
 
-	name := strings.ToLower(string(withoutPort))
+	name := strings.ToLower(fmt.Sprintf("%.253s", withoutPort)) // no real name is longer
 	return protocol.NewProblem(fasthttp.StatusForbidden, "host_not_allowed",
 		"requests for the host "+name+" are not accepted here; "+
 			"use localhost or an IP address, or add the name to allowed-hosts (--allowed-hosts "+name+")")

@@ -138,5 +138,5 @@ func closingProblem(status int, code, message string) *protocol.Problem {
 // empty.
 func httpsOnly(host []byte) *protocol.Problem {
 	return protocol.NewProblem(fasthttp.StatusBadRequest, protocol.CodeHTTPSOnly,
-		"this port accepts only HTTPS: use https://"+cmp.Or(string(host), " instead of http://"))
+		"this port accepts only HTTPS: use https://"+cmp.Or(fmt.Sprintf("%.260s", host), " instead of http://"))
 }

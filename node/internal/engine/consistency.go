@@ -36,7 +36,7 @@ func ParseLevel(name string) (Level, error) {
 		return Level(i), nil
 	}
 	// Clone name so that it does not escape to the heap.
-	return 0, fmt.Errorf("consistency %q: want %s", strings.Clone(name), strings.Join(LevelNames(), " or "))
+	return 0, fmt.Errorf("consistency %.100q: want %s", strings.Clone(name), strings.Join(LevelNames(), " or "))
 }
 
 // String implements fmt.Stringer.

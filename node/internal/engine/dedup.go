@@ -99,7 +99,7 @@ func (id *DedupID) validate() error {
 	_, numberInSeries := kv.ParseSeries(id.Key)
 	switch {
 	case numberInSeries == 0 && bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)):
-		return fmt.Errorf("idempotency key: %w: %q: want %sID:NUMBER with NUMBER at least 1, or a different prefix",
+		return fmt.Errorf("idempotency key: %w: %.100q: want %sID:NUMBER with NUMBER at least 1, or a different prefix",
 			ErrBadInput, id.Key, kv.SeriesPrefix)
 	case id.Sequence != 0 && id.Session == SessionID{}:
 		return fmt.Errorf("sequence: %w: number %d was sent without a session; open one first", ErrBadInput, id.Sequence)

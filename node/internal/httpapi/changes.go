@@ -33,7 +33,11 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
 		}
-		changes, err := state.Changes(scan, since)
+		var changes engine.Changes
+		size := a.readFittingPage(scan, func(scan engine.Range) *engine.Page {
+			changes, err = state.Changes(scan, since)
+			return &changes.Page
+		})
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
 		}
@@ -42,6 +46,6 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		unchanged := len(changes.Items) == 0 && !since.IsPartial()
 		format := pageFormat{includeFound: true, keysOnly: scan.KeysOnly, fields: fields}
-		return a.pageResponse(x, &changes.Page, format), seen, unchanged
+		return a.pageResponse(x, &changes.Page, size, format), seen, unchanged
 	})
 }

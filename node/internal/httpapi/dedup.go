@@ -62,7 +62,7 @@ func parseSession(value []byte) (id engine.SessionID, err error) {
 func parseNumber(name string, value []byte, minValue uint64) (uint64, error) {
 	n, err := strconv.ParseUint(string(value), 10, 64)
 	if err != nil || n < minValue {
-		return 0, badInput(name, "%q: want an integer of at least %d", value, minValue)
+		return 0, badInput(name, "%.100q: want an integer of at least %d", value, minValue)
 	}
 	return n, nil
 }

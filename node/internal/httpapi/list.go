@@ -86,8 +86,13 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 
 // listResponse returns the first page of keys in scan.
 func (a *API) listResponse(x *httpserver.Exchange, state engine.Reader, scan engine.Range) Response {
-	page := state.Scan(scan)
-	resp := a.pageResponse(x, &page, pageFormat{keysOnly: scan.KeysOnly, fields: cursorField(&page, scan)})
+	var page engine.Page
+	size := a.readFittingPage(scan, func(scan engine.Range) *engine.Page {
+		page = state.Scan(scan)
+		return &page
+	})
+
+	resp := a.pageResponse(x, &page, size, pageFormat{keysOnly: scan.KeysOnly, fields: cursorField(&page, scan)})
 	if resp.Status == http.StatusOK {
 		resp.listETag = a.listETag(page.Summary)
 	}

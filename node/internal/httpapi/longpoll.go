@@ -159,7 +159,7 @@ func (r *request) waiter() (*engine.Waiter, error) {
 
 	claim, err := time.ParseDuration(string(text))
 	if err != nil || claim < 0 {
-		return nil, badInput(argQueue, "%q: want the time that you need to create the key, such as 20ms", text)
+		return nil, badInput(argQueue, "%.100q: want the time that you need to create the key, such as 20ms", text)
 	}
 	tags, err := parseTags(string(r.fields[fieldIfNoneMatch]))
 	if err != nil || len(tags) != 1 || tags[0] == 0 {
@@ -177,7 +177,7 @@ func (r *request) remainingWait(opts engine.ReadOptions) (time.Duration, error) 
 	wait, ok := protocol.ParseWait(string(text))
 	switch {
 	case !ok:
-		return 0, badInput(protocol.ArgWait, "%q: want a duration from 1ms to %v", text, protocol.MaxWait)
+		return 0, badInput(protocol.ArgWait, "%.100q: want a duration from 1ms to %v", text, protocol.MaxWait)
 	case opts.Level == engine.Eventual:
 		return 0, badInput(protocol.ArgWait,
 			"cannot be combined with consistency=eventual, because a lagging node could return an older value")

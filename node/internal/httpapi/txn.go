@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -83,7 +84,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		conditions++
 		rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
 		if err != nil || rev == 0 {
-			return badInput("etag", `%q is not the ETag of a key, such as "\"49\""`, text)
+			return badInput("etag", `%.100q is not the ETag of a key, such as "\"49\""`, text)
 		}
 		c.Summary = kv.ExistingKey(rev)
 		return nil
@@ -187,20 +188,42 @@ func (s changeSchema) matches(others map[string]int) bool {
 // checkOverlaps returns an error if a key is written twice, which is usually a mistake. It is fine
 // to delete a prefix and then write keys under it, but not the other way around.
 func checkOverlaps(changes []kv.Change) error {
-	written := make(map[string]bool)
-	var prefixes []string // prefixes deleted by later changes
-	for _, c := range slices.Backward(changes) {
-		if c.Kind == kv.ChangeDeletePrefix {
-			prefixes = append(prefixes, string(c.Key))
-			continue
+	var keys, prefixes []int // indexes into changes
+	for i := range changes {
+		if changes[i].Kind == kv.ChangeDeletePrefix {
+			prefixes = append(prefixes, i)
+		} else {
+			keys = append(keys, i)
 		}
+	}
+	byKey := func(a, b int) int { return bytes.Compare(changes[a].Key, changes[b].Key) }
+	slices.SortFunc(keys, byKey)
+	slices.SortFunc(prefixes, byKey)
 
-		key := string(c.Key)
-		deletedLater := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
-		if written[key] || deletedLater {
-			return badInput("then", "the key %.100q is written twice", c.Key)
+	// Walk through both lists in order, keeping a stack of the prefixes of the current key. Each
+	// element has the index of the last change that deletes it or a shorter prefix.
+	type deletion struct {
+		prefix []byte
+		last   int
+	}
+	stack := []deletion{{last: -1}}
+	lastDeletion := func(key []byte) int {
+		for !bytes.HasPrefix(key, stack[len(stack)-1].prefix) {
+			stack = stack[:len(stack)-1]
 		}
-		written[key] = true
+		return stack[len(stack)-1].last
+	}
+
+	for n, i := range keys {
+		for ; len(prefixes) > 0 && byKey(prefixes[0], i) <= 0; prefixes = prefixes[1:] {
+			prefix := changes[prefixes[0]].Key
+			last := max(prefixes[0], lastDeletion(prefix))
+			stack = append(stack, deletion{prefix, last})
+		}
+		isDuplicate := n > 0 && byKey(keys[n-1], i) == 0
+		if isDuplicate || lastDeletion(changes[i].Key) > i {
+			return badInput("then", "the key %.100q is written twice", changes[i].Key)
+		}
 	}
 	return nil
 }

@@ -61,7 +61,7 @@ func (o *Object) Fields(label string, known []string, read func(o *Object, name 
 		i := slices.Index(known, string(name))
 		switch {
 		case i < 0:
-			return fmt.Errorf("%s: %w: unknown field %q: want %s", label, validate.ErrBadInput, name, strings.Join(known, ", "))
+			return fmt.Errorf("%s: %w: unknown field %.100q: want %s", label, validate.ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
 			return fmt.Errorf("%s: %w: given twice", name, validate.ErrBadInput)
 		}

@@ -1,6 +1,7 @@
 package kvjson
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
@@ -19,6 +20,23 @@ var escapes = func() (all [256]string) {
 	all['\t'] = `\t`
 	return all
 }()
+
+// An encoding holds what a byte becomes in a JSON string. Text that is itself JSON has a quote every
+// few bytes, and looking up every byte is several times faster than branching on them.
+type encoding struct {
+	text [8]byte
+	len  uint8
+}
+
+var encodings = func() (all [256]encoding) {
+	for c := range all {
+		all[c].len = uint8(copy(all[c].text[:], cmp.Or(escapes[c], string([]byte{byte(c)}))))
+	}
+	return all
+}()
+
+// denseBytes is how many bytes go through encodings after one that needs escaping.
+const denseBytes = 64
 
 // AppendField appends "name":"value", or "name_base64":"…" if the value is not UTF-8.
 func AppendField(b []byte, name string, value []byte) []byte {
@@ -47,25 +65,35 @@ func FieldLen(name string, value []byte) int {
 		return n + len("_base64") + base64.StdEncoding.EncodedLen(len(value))
 	}
 
-	n += len(value)
-	for i := unescapedLen(value, 0); i < len(value); i = unescapedLen(value, 0) {
-		n += len(escapes[value[i]]) - 1
-		value = value[i+1:]
+	for len(value) > 0 {
+		plain := unescapedLen(value, 0)
+		dense := value[plain:min(plain+denseBytes, len(value))]
+		n += plain
+		for _, c := range dense {
+			n += int(encodings[c].len)
+		}
+		value = value[plain+len(dense):]
 	}
 	return n
 }
 
 // appendStringTail appends s with JSON escaping, followed by the closing quote.
 func appendStringTail(b, s []byte) []byte {
-	for {
-		n := unescapedLen(s, 0)
-		b = append(b, s[:n]...)
-		if n == len(s) {
-			return append(b, '"')
+	var buf [denseBytes * len(encoding{}.text)]byte
+	for len(s) > 0 {
+		plain := unescapedLen(s, 0)
+		dense := s[plain:min(plain+denseBytes, len(s))]
+		n := 0
+		for _, c := range dense {
+			*(*[8]byte)(buf[n:]) = encodings[c].text
+			n += int(encodings[c].len)
 		}
-		b = append(b, escapes[s[n]]...)
-		s = s[n+1:]
+
+		b = append(b, s[:plain]...)
+		b = append(b, buf[:n]...)
+		s = s[plain+len(dense):]
 	}
+	return append(b, '"')
 }
 
 const (

@@ -37,3 +37,42 @@ func checkJSONString(t *testing.T, s []byte) {
 		t.Fatalf("%q was encoded as %s, want no escape sequences", s, got)
 	}
 }
+
+var sampleValues = map[string][]byte{
+	"plain": bytes.Repeat([]byte("plain text"), 100_000),
+	"lines": bytes.Repeat(append(bytes.Repeat([]byte("é"), 49), ".\n"...), 10_000),
+	"JSON":  bytes.Repeat([]byte(`{"id":12,"name":"alice"},`), 40_000),
+	"zeros": make([]byte, 1_000_000),
+}
+
+func TestLongValuesAreEncodedAndMeasured(t *testing.T) {
+	t.Parallel()
+	for name, value := range sampleValues {
+		checkJSONString(t, value)
+		if got, want := FieldLen("value", value), len(AppendField(nil, "value", value)); got != want {
+			t.Errorf("%s: FieldLen = %d, want %d", name, got, want)
+		}
+	}
+}
+
+func BenchmarkField(b *testing.B) {
+	for name, value := range sampleValues {
+		object := append(AppendField([]byte("{"), "value", value), '}')
+		b.Run("write "+name, func(b *testing.B) {
+			for b.Loop() {
+				AppendField(make([]byte, 0, FieldLen("value", value)), "value", value)
+			}
+		})
+		b.Run("read "+name, func(b *testing.B) {
+			for b.Loop() {
+				err := EachField(object, []string{"value"}, func(o *Object, name string) error {
+					_, err := o.Value(name)
+					return err
+				})
+				if err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

@@ -28,7 +28,7 @@ func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 			names = append(names, p.Name())
 		}
 		writeError(w, http.StatusBadRequest, "bad_request",
-			fmt.Sprintf("there is no profile %q: want %s", name, strings.Join(names, ", ")))
+			fmt.Sprintf("there is no profile %.100q: want %s", name, strings.Join(names, ", ")))
 		return
 	default:
 		if err := pprof.StartCPUProfile(&profile); err != nil {

@@ -47,7 +47,7 @@ var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 // Name returns an error if name is not a valid node name.
 func Name(name string) error {
 	if !namePattern.MatchString(name) {
-		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", name, ErrBadInput)
+		return fmt.Errorf("name %.100q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", name, ErrBadInput)
 	}
 	return nil
 }
