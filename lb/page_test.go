@@ -33,16 +33,25 @@ func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 	wantNotContains(t, "Content-Security-Policy", policy, "unsafe", "http")
 
 	total := len(page.body)
-	files := regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page.body, -1)
-	for _, f := range files {
+	link := regexp.MustCompile(`(?:src=|href=|from )"(?:\./)?([^"]+)"`)
+	files := link.FindAllStringSubmatch(page.body, -1)
+	seen := make(map[string]bool)
+	for i := 0; i < len(files); i++ {
+		f := files[i]
+		if seen[f[1]] {
+			continue
+		}
+		seen[f[1]] = true
+
 		resp := do(t, c, "GET", admin+"/"+f[1], "")
+		files = append(files, link.FindAllStringSubmatch(resp.body, -1)...)
 		if resp.status != 200 || resp.header.Get("Content-Type") == "" {
 			t.Errorf("%s: got %+v, want status 200 with a Content-Type", f[1], resp)
 		}
 		total += len(resp.body)
 
-		usesSVG := strings.Contains(resp.body, `xmlns="http://www.w3.org/2000/svg"`) || strings.Contains(resp.body, "createElementNS")
-		if strings.Contains(resp.body, "://") && !usesSVG {
+		withoutNamespace := strings.ReplaceAll(resp.body, "http://www.w3.org/2000/svg", "")
+		if regexp.MustCompile(`://\w`).MatchString(withoutNamespace) {
 			t.Errorf("%s contains an external URL", f[1])
 		}
 	}
@@ -66,7 +75,10 @@ type pageUpdate struct {
 	TCP    bool
 	Kind   string
 	Leader string
-	Nodes  []struct{ Name, State string }
+	Nodes  []struct {
+		Name, State string
+		Served      [2]int
+	}
 	Events []struct{ Kind, Node, From string }
 	Sample *struct{ Reads, Writes, Held, Errors, Abandoned int }
 }
@@ -137,6 +149,37 @@ func TestStatusPageShowsFailover(t *testing.T) {
 
 	bal.stop()
 	<-bal.done // connected viewers must not delay shutdown
+}
+
+func TestStatusPageCountsEachNodesReadsAndWrites(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t)
+	nodes[1].becomeLeader(1)
+	bal := startBalancer(t, config(nodes...))
+	bal.waitForView(t, 3, "n2")
+	next := watchPage(t, bal)
+
+	c := client(t)
+	for range 6 {
+		do(t, c, "GET", bal.url("/kv/a"), "")
+	}
+	do(t, c, "PUT", bal.url("/kv/a"), "x")
+
+	got := make(map[string][2]int)
+	for total := 0; total < 7; {
+		m := next()
+		if m.Sample == nil {
+			continue
+		}
+		for _, n := range m.Nodes {
+			got[n.Name] = [2]int{got[n.Name][0] + n.Served[0], got[n.Name][1] + n.Served[1]}
+			total += n.Served[0] + n.Served[1]
+		}
+	}
+
+	wantEqual(t, "reads and writes of n1", got["n1"], [2]int{2, 0})
+	wantEqual(t, "reads and writes of n2", got["n2"], [2]int{2, 1})
+	wantEqual(t, "reads and writes of n3", got["n3"], [2]int{2, 0})
 }
 
 // A client that stops waiting has had no response, but cancelling a long poll is normal.
@@ -262,17 +305,14 @@ type fakeLauncher struct {
 }
 
 func (l *fakeLauncher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == "/page" {
+		_, _ = w.Write([]byte(`{"faults":{"n1":{"kind":"down","undo":["heal","start"]}}}`))
+		return
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.got = append(l.got, r.Method+" "+r.RequestURI)
-
-	for command, reason := range map[string]string{"/start": "running", "/resume": "not_paused"} {
-		if strings.HasSuffix(r.URL.Path, command) {
-			w.WriteHeader(http.StatusConflict)
-			_, _ = w.Write([]byte(`{"error":"` + reason + `","message":"it is well"}`))
-			return
-		}
-	}
 	_, _ = w.Write([]byte(`{"message":"done"}`))
 }
 
@@ -351,6 +391,7 @@ func TestStatusPageRejectsCrossSiteRequests(t *testing.T) {
 		"an image":               {"GET", "/nodes/n1/kill", local, "", "same-origin", token, "405"},
 		"a preflight":            {"OPTIONS", "/nodes/n1/kill", local, "http://evil.example", "cross-site", "", "405"},
 		"unknown command":        {"POST", "/nodes/n1/remove", local, "http://" + local, "same-origin", token, "404"},
+		"an old press":           {"POST", kill + "?seen=1000", local, "http://" + local, "same-origin", token, "409"},
 		"not a node":             {"POST", "/nodes/lb/kill", local, "http://" + local, "same-origin", token, "404"},
 		"encoded path traversal": {"POST", "/nodes/..%2f..%2fdown%3f/kill", local, "http://" + local, "same-origin", token, "404"},
 		"path traversal":         {"POST", "/nodes/n1/../../down", local, "http://" + local, "same-origin", token, "404"},
@@ -367,7 +408,7 @@ func TestStatusPageRejectsCrossSiteRequests(t *testing.T) {
 		"/nodes/n1/kill":      "POST /processes/n1/kill",
 		"/nodes/n1/pause":     "POST /processes/n1/pause",
 		"/nodes/n1/partition": "POST /processes/n1/partition",
-		"/nodes/n1/back":      "POST /processes/n1/start, POST /processes/n1/resume, POST /processes/n1/heal",
+		"/nodes/n1/back":      "POST /processes/n1/heal, POST /processes/n1/start",
 	} {
 		for _, host := range []string{local, "127.0.0.1:" + port, "[::1]:" + port} {
 			if got := press("POST", path, host, "http://"+host, "same-origin", token); got != "200" {

@@ -6,6 +6,7 @@ require (
 	github.com/chromedp/cdproto v0.162.1
 	github.com/chromedp/chromedp v0.24.8
 	github.com/dengine/dengine v0.0.0
+	github.com/google/go-cmp v0.7.0
 )
 
 require (

@@ -98,6 +98,7 @@ func (b *builder) compile() (string, error) {
 	// Omitting debug information halves the link time.
 	args := append([]string{"build", "-o", buildDir + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
 	build := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...)
+	build.Dir = strings.TrimSpace(string(root)) // the tests may be in a module that lacks the programs' dependencies
 	build.Env = userEnv
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)

@@ -36,7 +36,7 @@ func (n NodeStatus) fault() NodeFault {
 	var f NodeFault
 	switch {
 	case n.CutOff:
-		f = NodeFault{"cut_off", "cut off from the balancer and all clients", []string{"heal"}}
+		f = NodeFault{"cut_off", "running, but unreachable", []string{"heal"}}
 	case n.ExtraDelayMS > 0:
 		f = NodeFault{"slow", fmt.Sprintf("each round trip takes %v ms longer", n.ExtraDelayMS), []string{"heal"}}
 	}

@@ -24,7 +24,7 @@ func TestPageStatusSaysHowToBringEachNodeBack(t *testing.T) {
 		Faults: map[string]NodeFault{
 			"n2": {Kind: "paused", Detail: "its process is suspended", Undo: []string{"resume"}},
 			"n3": {Kind: "down", Detail: "killed (SIGKILL)", Undo: []string{"heal", "start"}},
-			"n4": {Kind: "cut_off", Detail: "cut off from the balancer and all clients", Undo: []string{"heal"}},
+			"n4": {Kind: "cut_off", Detail: "running, but unreachable", Undo: []string{"heal"}},
 			"n5": {Kind: "slow", Detail: "each round trip takes 20 ms longer", Undo: []string{"heal"}},
 		},
 	}

@@ -3,8 +3,6 @@ package livepage
 import (
 	"context"
 	"crypto/subtle"
-	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -16,44 +14,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// Control specifies the launcher's control socket and the token that a browser must present to use
-// it. The zero value disables the page's buttons.
-type Control struct {
-	Socket, Token string
-	Faults        bool // the launcher can partition a node from the network
+// commandTimeout is generous because a node has to catch up after it starts.
+const commandTimeout = time.Minute
+
+// hasButton reports whether the page has the given button.
+func (c Control) hasButton(button string) bool {
+	return button == "kill" || button == "pause" || button == "back" || (button == "partition" && c.Faults)
 }
-
-func (c Control) enabled() bool { return c.Socket != "" && c.Token != "" }
-
-const (
-	// commandTimeout is generous because a node has to catch up after it starts.
-	commandTimeout = time.Minute
-	// maxResponseBytes limits the size of the launcher's response.
-	maxResponseBytes = 64 << 10
-)
-
-// commands returns the launcher commands for a button. Bringing a node back can take several tries,
-// because the page does not know how it was taken down.
-func (c Control) commands(button string) []string {
-	switch {
-	case button == "back" && c.Faults:
-		return []string{"start", "resume", "heal"}
-	case button == "back":
-		return []string{"start", "resume"}
-	case button == "kill", button == "pause", button == "partition" && c.Faults:
-		return []string{button}
-	}
-	return nil
-}
-
-// noOpCodes lists the error codes that the launcher returns when a command is unnecessary.
-var noOpCodes = []string{"running", "not_paused"}
 
 // serveControl handles a button press by forwarding it to the launcher. Any website can make a
 // browser send requests to this port, so we require both a same-origin request and the token.
 func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	name, button, _ := strings.Cut(target, "/")
-	commands := p.control.commands(button)
 
 	h := &ctx.Request.Header
 	host := string(ctx.Host())
@@ -71,11 +43,11 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 			"only the balancer's own page may do this, and only when opened via localhost or 127.0.0.1; otherwise use dengine-up")
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
 		forbid(ctx, "missing or invalid token; open the page using the most recent URL printed by dengine-up")
-	case commands == nil || !p.hasNode(name):
+	case !p.control.hasButton(button) || !p.hasNode(name):
 		protocol.NewProblem(fasthttp.StatusNotFound, "not_found",
 			"there is no such node, or the "+button+" command is not available").Write(ctx)
 	default:
-		p.runCommands(ctx, name, commands)
+		p.pressButton(ctx, name, button)
 	}
 }
 
@@ -86,51 +58,64 @@ func (p *Page) hasNode(name string) bool {
 	return slices.ContainsFunc(p.current.Nodes, func(n node) bool { return n.Name == name })
 }
 
-// runCommands sends commands to the launcher in order, stopping at the first that is not a no-op.
-// It relays the launcher's last response to the browser.
+// pressButton runs the commands for a button, unless the press is too old to reflect what the user
+// wants.
+func (p *Page) pressButton(ctx *fasthttp.RequestCtx, name, button string) {
+	// Polling first also avoids leaving a command for a hung launcher to find later.
+	launcher, err := p.pollLauncher(p.proxy.DialCtx)
+	if err != nil {
+		p.reportNoLauncher(ctx, err)
+		return
+	}
+
+	// The page sends the time of the state that it was showing. After maxSilence, it tells the user
+	// that there is no connection, so the press must not take effect when a hung balancer resumes.
+	seen, err := ctx.QueryArgs().GetUint("seen")
+	if err == nil && time.Since(time.UnixMilli(int64(seen))) > maxSilence {
+		protocol.NewProblem(fasthttp.StatusConflict, "page_outdated",
+			"the page was out of date, so nothing was done; try again").Write(ctx)
+		return
+	}
+
+	commands := []string{button}
+	if button == "back" {
+		commands = launcher.Faults[name].Undo
+	}
+	if len(commands) == 0 {
+		ctx.SetContentType("application/json")
+		ctx.SetBody(protocol.MustJSON(map[string]string{"message": name + " is already running"}))
+		return
+	}
+
+	p.runCommands(ctx, name, commands)
+	_, _ = p.pollLauncher(p.proxy.DialCtx) // show the result without waiting for the next poll
+}
+
+// runCommands sends commands to the launcher in order, stopping at the first that fails. It relays
+// the launcher's last response to the browser.
 func (p *Page) runCommands(ctx *fasthttp.RequestCtx, name string, commands []string) {
+	commandCtx, cancel := context.WithTimeout(p.proxy.DialCtx, commandTimeout)
+	defer cancel()
+
 	for _, command := range commands {
-		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
+		status, body, err := p.control.request(commandCtx, http.MethodPost, "/processes/"+url.PathEscape(name)+"/"+command)
 		if err != nil {
-			p.log.Warn("the launcher did not respond to a command",
-				zap.String("command", command), zap.String("node", name), zap.Error(err))
-			protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher",
-				"dengine-up is not responding: "+err.Error()).Write(ctx)
+			p.reportNoLauncher(ctx, err)
 			return
 		}
+		p.log.Info("received a command from the live page",
+			zap.String("command", command), zap.String("node", name), zap.Int("status", status))
 
 		ctx.SetStatusCode(status)
 		ctx.SetContentType("application/json")
 		ctx.SetBody(body)
-		if !slices.Contains(noOpCodes, protocol.ParseProblem(body).Code) {
-			p.log.Info("received a command from the live page",
-				zap.String("command", command), zap.String("node", name), zap.Int("status", status))
+		if status != http.StatusOK {
 			return
 		}
 	}
 }
 
-// send sends a command to the launcher's control socket and returns the response status and body.
-func (c Control) send(ctx context.Context, name, command string) (int, []byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	defer cancel()
-
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
-	}
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
-
-	target := "http://launcher/processes/" + url.PathEscape(name) + "/" + command
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, nil)
-	if err != nil {
-		return 0, nil, err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer resp.Body.Close()
-
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
-	return resp.StatusCode, body, err
+func (p *Page) reportNoLauncher(ctx *fasthttp.RequestCtx, err error) {
+	p.log.Warn("the launcher did not respond to a command", zap.ByteString("path", ctx.Path()), zap.Error(err))
+	protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher", "dengine-up is not responding: "+err.Error()).Write(ctx)
 }

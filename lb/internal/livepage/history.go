@@ -29,12 +29,28 @@ type state struct {
 	Waiting  int64   `json:"waiting"` // requests or TCP connections waiting for a backend
 	Voters   int     `json:"voters"`  // zero if no node has reported the membership
 	Nodes    []node  `json:"nodes"`
-	Events   []event `json:"events,omitempty"` // events since the previous state
-	Sample   *sample `json:"sample,omitempty"` // nil for updates between samples
+
+	// Outdated is set if the balancer has been stalled and has not had time to check the nodes since.
+	// The page does not show such a state.
+	Outdated bool `json:"outdated,omitempty"`
+
+	Launcher *launcherStatus `json:"launcher"` // nil if there is no launcher or it is not responding
+	Failover *failover       `json:"failover"` // the current or most recent one, if any
+
+	Events []event `json:"events,omitempty"` // events since the previous state
+	Sample *sample `json:"sample,omitempty"` // nil for updates between samples
 
 	// Slow lists the slowest requests in the sample. As an exception, their durations are in
 	// nanoseconds.
 	Slow []traffic.Record `json:"slow,omitempty"`
+}
+
+// fault returns what the launcher says is wrong with a node, if anything.
+func (s state) fault(name string) fault {
+	if s.Launcher == nil {
+		return fault{}
+	}
+	return s.Launcher.Faults[name]
 }
 
 // node describes one backend.
@@ -47,8 +63,11 @@ type node struct {
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
-	Requests uint64 `json:"requests"` // total since the balancer started
-	Streams  int64  `json:"streams"`  // open client connections in TCP mode
+	Streams  int64  `json:"streams"` // open client connections in TCP mode
+
+	// Served holds the reads and writes that the node answered in the latest sample. It is nil if the
+	// node shares its name with another, because they are counted by name.
+	Served *[2]uint64 `json:"served"`
 }
 
 // A sample summarises about one second of traffic. Durations are in milliseconds.
@@ -72,15 +91,16 @@ type sample struct {
 // An event records a change in the cluster.
 type event struct {
 	At   int64  `json:"at"`
-	Kind string `json:"kind"`           // leader, down, up, joined or left
+	Kind string `json:"kind"`           // leader, down, up, joined, left or stalled
 	Node string `json:"node,omitempty"` // the affected node, or the new leader
 
 	// For leader events, these fields give the previous leader, the new term and the time spent
-	// without a leader.
+	// without a leader. For stalled events, Gap is how long the balancer did not run.
 	From   string  `json:"from,omitempty"`
 	Term   uint64  `json:"term,omitempty"`
 	Gap    float64 `json:"gap,omitempty"`
 	Reason string  `json:"reason,omitempty"`
+	Fault  string  `json:"fault,omitempty"` // for down events, the kind of fault that the launcher reports
 }
 
 // counters is a snapshot of the balancer's counters.
@@ -89,6 +109,7 @@ type counters struct {
 	operations    [2]uint64        // indexed by retry.Class
 	slowest       [2]time.Duration // maximum since the previous snapshot
 	slow          [2]*traffic.Record
+	served        map[string][2]uint64 // operations since the previous snapshot, by backend name
 	errors        uint64
 	abandoned     uint64
 	held, replays uint64
@@ -98,10 +119,42 @@ type counters struct {
 type history struct {
 	prev       counters // as of the last sample
 	lastLeader string
+	resumedAt  int64           // when the balancer's latest stall ended
 	up         map[string]bool // whether each node is up; absent if it never has been
 	samples    []sample
 	events     []event
 	slow       []traffic.Record
+}
+
+// record adds cur to the history and fills in the fields that depend on earlier states. c is nil
+// between samples.
+func (h *history) record(prev state, cur *state, c *counters) {
+	if cur.followsStall(prev) {
+		h.resumedAt = cur.At
+	}
+	cur.Outdated = h.resumedAt > 0 && cur.At-h.resumedAt < sampleInterval.Milliseconds()
+
+	if c != nil {
+		cur.Sample = h.addSample(*c)
+		cur.Slow = h.addSlowest(*c)
+	}
+	for i, n := range cur.Nodes {
+		if n.Name == n.backend.Name() {
+			cur.Nodes[i].Served = new(h.prev.served[n.Name])
+		}
+	}
+
+	if cur.Voters == 0 { // no node is up to report the membership
+		cur.Voters = prev.Voters
+	}
+	cur.Failover = nextFailover(prev, *cur, h.lastLeader)
+	cur.Events = h.addEvents(prev, *cur)
+}
+
+// followsStall reports whether the balancer stopped running between prev and s, for example because
+// it was paused.
+func (s state) followsStall(prev state) bool {
+	return prev.At > 0 && s.At-prev.At > maxSilence.Milliseconds()
 }
 
 // addSample records and returns a sample covering the time since the previous one.
@@ -149,6 +202,10 @@ func truncate(text string) string {
 
 // addEvents records and returns the events that occurred between two states.
 func (h *history) addEvents(prev, cur state) (events []event) {
+	if cur.followsStall(prev) {
+		events = append(events, event{Kind: "stalled", Gap: float64(cur.At - prev.At)})
+	}
+
 	missing := make(map[string]bool) // nodes in prev that have not yet been found in cur
 	for _, n := range prev.Nodes {
 		name := n.Name
@@ -167,7 +224,7 @@ func (h *history) addEvents(prev, cur state) (events []event) {
 			events = append(events, event{Kind: "joined", Node: n.Name})
 		case n.State == string(routing.StateDown) && wasUp:
 			h.up[n.Name] = false
-			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason})
+			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason, Fault: cur.fault(n.Name).Kind})
 		case n.State == string(routing.StateUp) && !wasUp:
 			h.up[n.Name] = true
 			if wasEverUp {
@@ -183,10 +240,10 @@ func (h *history) addEvents(prev, cur state) (events []event) {
 		}
 	}
 
-	if cur.Since != prev.Since {
+	if cur.Leader != "" && cur.Since != prev.Since {
 		e := event{Kind: "leader", Node: cur.Leader, From: h.lastLeader, Term: cur.Term}
-		if h.lastLeader != "" {
-			e.Gap = cur.Gap
+		if f := cur.Failover; f != nil && !f.Unobserved {
+			e.Gap = f.Gap
 		}
 		events = append(events, e)
 	}

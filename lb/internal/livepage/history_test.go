@@ -56,6 +56,7 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 		},
 	} {
 		c.cur.At = int64(i + 1)
+		c.cur.Failover = nextFailover(prev, c.cur, h.lastLeader)
 		if diff := cmp.Diff(c.want, h.addEvents(prev, c.cur)); diff != "" {
 			t.Errorf("step %d: events mismatch (-want +got):\n%s", i+1, diff)
 		}

@@ -7,6 +7,7 @@ package livepage
 import (
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -25,6 +26,10 @@ import (
 const (
 	sampleInterval = time.Second
 
+	// maxSilence is how long a state counts as current. If the next one takes longer, the page says
+	// that it has no connection. It matches the constant in model.js.
+	maxSilence = 3 * time.Second
+
 	// reportDelay is how long we wait for the nodes to report their progress before taking a
 	// sample. They are all queried at the same time, since a node with an older report would appear
 	// to be lagging.
@@ -38,19 +43,24 @@ const (
 	maxQueuedFrames = 8
 )
 
-// Page serves the live page. A single goroutine, Run, takes the samples for all viewers.
+// Page serves the live page. Run takes the samples for all viewers.
 type Page struct {
-	proxy     *proxy.Proxy
-	server    *httpserver.Server // serves HTTP clients
-	TCPProxy  *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
-	version   string
-	localOnly bool // the port is reachable only from this machine
-	control   Control
-	log       *zap.Logger
+	proxy      *proxy.Proxy
+	server     *httpserver.Server // serves HTTP clients
+	TCPProxy   *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
+	HTTPS      bool               // clients must use TLS; must be set before calling Run
+	version    string
+	started    time.Time
+	clientAddr string
+	localOnly  bool // the port is reachable only from this machine
+	control    Control
+	log        *zap.Logger
 
 	mu          sync.Mutex
 	history     history
 	current     state
+	launcher    *launcherStatus // nil if the latest poll failed
+	launcherAt  time.Time       // when that poll began
 	viewers     map[*viewer]struct{}
 	viewerSlots connlimit.Shares // enforces maxViewers
 	closed      bool
@@ -59,14 +69,16 @@ type Page struct {
 // New returns the live page for a balancer. addr is the address of its admin port.
 func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Control, log *zap.Logger) *Page {
 	page := &Page{
-		proxy:     p,
-		server:    clients,
-		version:   version,
-		localOnly: access.IsLoopback(addr),
-		control:   c,
-		log:       log,
-		history:   history{prev: counters{at: time.Now()}, up: make(map[string]bool)},
-		viewers:   make(map[*viewer]struct{}),
+		proxy:      p,
+		server:     clients,
+		version:    version,
+		started:    time.Now(),
+		clientAddr: clients.Addr().String(),
+		localOnly:  access.IsLoopback(addr),
+		control:    c,
+		log:        log,
+		history:    history{prev: counters{at: time.Now()}, up: make(map[string]bool)},
+		viewers:    make(map[*viewer]struct{}),
 	}
 	page.update(false)
 	return page
@@ -75,6 +87,12 @@ func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Con
 // Run takes samples until ctx is done, and then closes all event streams.
 func (p *Page) Run(ctx context.Context) {
 	defer p.closeViewers()
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	if p.control.enabled() {
+		wg.Go(func() { p.watchLauncher(ctx) })
+	}
 
 	tick := time.Tick(sampleInterval)
 	var reported <-chan time.Time // fires when the nodes have had time to report
@@ -107,28 +125,27 @@ func (p *Page) hasViewers() bool {
 // update records the current state, optionally takes a sample, and broadcasts any changes to the
 // viewers. It returns a channel that is closed the next time the routing changes.
 func (p *Page) update(takeSample bool) <-chan struct{} {
-	now := time.Now()
-	v := p.proxy.Registry.View()
-	conditions := p.proxy.Registry.Conditions(v)
-
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	prev := p.current
-	p.current = newState(v, conditions)
-	p.current.At = now.UnixMilli()
-	p.current.Draining = p.server.IsDraining()
-	p.current.Waiting = p.proxy.Queue.Requests.Used()
-	p.current.Events = p.history.addEvents(prev, p.current)
-	if takeSample {
-		c := p.readCounters(now)
-		p.current.Sample = p.history.addSample(c)
-		p.current.Slow = p.history.addSlowest(c)
-	}
+	now := time.Now()
+	v := p.proxy.Registry.View()
+	cur := newState(v, p.proxy.Registry.Conditions(v))
+	cur.At = now.UnixMilli()
+	cur.Draining = p.server.IsDraining()
+	cur.Waiting = p.proxy.Queue.Requests.Used()
+	cur.Launcher = p.launcher
 
-	changed := takeSample || len(p.current.Events) > 0 || prev.Leader != p.current.Leader
-	if len(p.viewers) > 0 && changed {
-		f := encodeFrame("message", p.current)
+	var c *counters
+	if takeSample {
+		c = new(p.readCounters(now, cur.Nodes))
+	}
+	prev := p.current
+	p.history.record(prev, &cur, c)
+	p.current = cur
+
+	if len(p.viewers) > 0 && (takeSample || cur.differsFrom(prev)) {
+		f := encodeFrame("message", cur)
 		for viewer := range p.viewers {
 			viewer.send(f)
 		}
@@ -136,8 +153,13 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 	return v.Changed
 }
 
+// differsFrom reports whether s has news that should not wait for the next sample.
+func (s state) differsFrom(prev state) bool {
+	return len(s.Events) > 0 || s.Leader != prev.Leader || !reflect.DeepEqual(s.Launcher, prev.Launcher)
+}
+
 // readCounters takes a snapshot of the balancer's counters.
-func (p *Page) readCounters(now time.Time) counters {
+func (p *Page) readCounters(now time.Time, nodes []node) counters {
 	t := p.proxy.Traffic
 	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load(), abandoned: t.Abandoned.Load()}
 	for class := range t.Responses {
@@ -145,6 +167,12 @@ func (p *Page) readCounters(now time.Time) counters {
 		c.errors += t.Responses[class][5].Load() // status 5xx
 		c.slowest[class], c.slow[class] = t.Slowest(retry.Class(class))
 	}
+
+	var names []string
+	for _, n := range nodes {
+		names = append(names, n.Name)
+	}
+	c.served = t.Served.Take(names)
 
 	if s := p.TCPProxy; s != nil {
 		c.operations[retry.Read] = s.ToReplicas.Load()
@@ -185,7 +213,6 @@ func newState(v *routing.View, conditions []routing.Condition) state {
 			State:    string(conditions[i].State),
 			Reason:   conditions[i].Reason,
 			Applied:  n.Applied,
-			Requests: n.Backend.Requests.Load(),
 			Streams:  n.Backend.Streams.Load(),
 		})
 	}

@@ -3,6 +3,7 @@ package livepage
 import (
 	"bufio"
 	"net/netip"
+	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/internal/protocol"
@@ -13,6 +14,9 @@ import (
 // historyMessage is the first message on an event stream.
 type historyMessage struct {
 	Version string           `json:"version"`
+	Started int64            `json:"started"` // when the balancer started
+	Clients string           `json:"clients"` // address of the client port
+	HTTPS   bool             `json:"https"`   // clients must use TLS
 	Control bool             `json:"control"` // a launcher is available, so the buttons are enabled
 	Faults  bool             `json:"faults"`  // the launcher can partition a node from the network
 	TCP     bool             `json:"tcp"`     // show TCP connections instead of requests
@@ -68,9 +72,13 @@ func (p *Page) addViewer(v *viewer) bool {
 	cur.Events = nil
 	cur.Sample = nil
 	cur.Slow = nil
+	cur.Outdated = cur.Outdated || time.Since(time.UnixMilli(cur.At)) > maxSilence
 
 	msg := historyMessage{
 		Version: p.version,
+		Started: p.started.UnixMilli(),
+		Clients: p.clientAddr,
+		HTTPS:   p.HTTPS,
 		Control: p.control.enabled(),
 		Faults:  p.control.Faults,
 		TCP:     p.TCPProxy != nil,

@@ -27,6 +27,7 @@ type Traffic struct {
 	InFlight    atomic.Int64
 	Responses   [2][6]atomic.Uint64 // the second index is status/100, or 0 for StatusClientGone
 	Operations  [2]atomic.Uint64
+	Served      Served
 	Duration    [2]prometheus.Histogram
 	maxDuration [2]atomic.Int64 // in nanoseconds; reset by Slowest
 	slowest     [2]atomic.Pointer[Record]
@@ -92,6 +93,9 @@ func (t *Traffic) Finish(r *Record, client *httpserver.Conn, head *http1.Head, i
 	t.Responses[r.Class][statusClass].Add(1)
 	r.Operations = max(1, r.Operations)
 	t.Operations[r.Class].Add(uint64(r.Operations))
+	if r.Backend != "" && r.Note == "" && r.Status != StatusClientGone {
+		t.Served.counters(r.Backend)[r.Class].Add(uint64(r.Operations))
+	}
 	if !r.IsLongPoll {
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}

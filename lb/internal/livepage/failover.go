@@ -1,0 +1,72 @@
+package livepage
+
+// settleMillis is how long after a takeover requests still count towards the failover. Those that
+// were held complete within this time.
+const settleMillis = 1000
+
+// A failover is a period without a leader and its effect on requests. It keeps its own totals,
+// because it can be older or longer than the history of samples.
+type failover struct {
+	From  string  `json:"from"`  // the previous leader; empty if there has been none since the balancer started
+	Node  string  `json:"node"`  // the new leader; empty while there is none
+	Start int64   `json:"start"` // when the balancer noticed that there was no leader
+	End   int64   `json:"end"`   // when Node took over
+	Gap   float64 `json:"gap"`   // time without a leader, once there is a new one
+
+	Settled    bool `json:"settled"`    // the totals are final
+	Unobserved bool `json:"unobserved"` // the balancer was stalled, so the times and totals are incomplete
+
+	Operations   uint64  `json:"operations"`
+	Errors       uint64  `json:"errors"`
+	Abandoned    uint64  `json:"abandoned"`
+	Held         uint64  `json:"held"`
+	Replays      uint64  `json:"replays"`
+	SlowestWrite float64 `json:"slowest_write"`
+	LastLoss     int64   `json:"last_loss"` // end of the latest sample with errors or abandoned attempts
+}
+
+// nextFailover returns the current or most recent failover as of cur, or nil if there has been none.
+// lastLeader is the most recent leader before cur.
+func nextFailover(prev, cur state, lastLeader string) *failover {
+	tookOver := cur.Since != prev.Since
+	wasLeaderless := prev.Failover != nil && prev.Failover.Node == ""
+
+	var f failover
+	switch {
+	case cur.Leader != "" && lastLeader == "":
+		return nil // finding the first leader is not a failover
+	case !wasLeaderless && (cur.Leader == "" || tookOver):
+		f = failover{From: lastLeader, Start: cur.At}
+	case prev.Failover == nil || prev.Failover.Settled:
+		return prev.Failover
+	default:
+		f = *prev.Failover
+	}
+
+	if f.Node == "" && cur.Leader != "" {
+		// cur.Gap is more precise, but covers only the last part if a leader came and went unseen.
+		f.Node = cur.Leader
+		f.End = cur.Since
+		f.Gap = max(cur.Gap, float64(f.End-f.Start))
+	}
+	f.Unobserved = f.Unobserved || cur.Outdated
+	if cur.Sample != nil {
+		f.add(cur.Sample)
+	}
+	return &f
+}
+
+// add includes a sample in the totals.
+func (f *failover) add(s *sample) {
+	f.Operations += s.Reads + s.Writes
+	f.Errors += s.Errors
+	f.Abandoned += s.Abandoned
+	f.Held += s.Held
+	f.Replays += s.Replays
+	f.SlowestWrite = max(f.SlowestWrite, s.SlowestWrite)
+
+	if s.Errors > 0 || s.Abandoned > 0 {
+		f.LastLoss = s.At
+	}
+	f.Settled = f.Node != "" && s.At >= f.End+settleMillis
+}

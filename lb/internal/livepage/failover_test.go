@@ -1,0 +1,130 @@
+package livepage
+
+import (
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/retry"
+	"github.com/google/go-cmp/cmp"
+)
+
+// A timeline feeds states to a history in virtual time.
+type timeline struct {
+	history  history
+	state    state
+	counters counters
+	now      time.Time
+
+	leader string
+	since  int64
+	gap    float64
+}
+
+// newTimeline returns a timeline in which n1 has been the leader for a second.
+func newTimeline() *timeline {
+	l := &timeline{now: time.UnixMilli(1_000_000)}
+	l.history = history{prev: counters{at: l.now}, up: make(map[string]bool)}
+	l.setLeader("", 0)
+	l.setLeader("n1", 5)
+	l.sampleAfter(time.Second)
+	return l
+}
+
+func (l *timeline) record(c *counters) {
+	cur := state{At: l.now.UnixMilli(), Leader: l.leader, Since: l.since, Gap: l.gap}
+	l.history.record(l.state, &cur, c)
+	l.state = cur
+}
+
+// setLeader records a change of leader a millisecond later. An empty name means that there is none.
+func (l *timeline) setLeader(name string, gap float64) {
+	l.now = l.now.Add(time.Millisecond)
+	l.leader = name
+	if name != "" {
+		l.since = l.now.UnixMilli()
+		l.gap = gap
+	}
+	l.record(nil)
+}
+
+func (l *timeline) sampleAfter(d time.Duration) {
+	l.now = l.now.Add(d)
+	l.counters.at = l.now
+	l.record(&l.counters)
+}
+
+func TestFailoverOutlastsSamples(t *testing.T) {
+	t.Parallel()
+	l := newTimeline()
+	if l.state.Failover != nil {
+		t.Fatalf("failover after finding the first leader = %+v, want none", l.state.Failover)
+	}
+
+	l.setLeader("n2", 6.5)
+	l.counters.operations[retry.Write] = 10
+	l.counters.slowest[retry.Write] = 298 * time.Millisecond
+	l.sampleAfter(500 * time.Millisecond)
+	if l.state.Failover.Settled {
+		t.Error("the failover is settled while held requests may still be running")
+	}
+	l.sampleAfter(time.Second)
+
+	// Later trouble has nothing to do with the failover.
+	for range 2 * maxSamples {
+		l.counters.errors++
+		l.counters.slowest[retry.Write] = time.Second
+		l.sampleAfter(time.Second)
+	}
+
+	want := &failover{From: "n1", Node: "n2", Start: l.since, End: l.since, Gap: 6.5, Settled: true, Operations: 10, SlowestWrite: 298}
+	if diff := cmp.Diff(want, l.state.Failover); diff != "" {
+		t.Errorf("failover mismatch (-want +got):\n%s", diff)
+	}
+}
+
+func TestOutageReplacesFailoverAndCountsAllItsLosses(t *testing.T) {
+	t.Parallel()
+	l := newTimeline()
+	l.setLeader("n2", 20)
+	l.sampleAfter(time.Second)
+
+	l.setLeader("", 0)
+	start := l.now.UnixMilli()
+	for range 2 * maxSamples {
+		l.counters.errors++
+		l.sampleAfter(time.Second)
+	}
+
+	want := &failover{From: "n2", Start: start, Errors: 2 * maxSamples, LastLoss: l.now.UnixMilli()}
+	if diff := cmp.Diff(want, l.state.Failover); diff != "" {
+		t.Errorf("outage mismatch (-want +got):\n%s", diff)
+	}
+
+	l.setLeader("n2", 600_001)
+	want.Node, want.End, want.Gap = "n2", l.since, 600_001
+	if diff := cmp.Diff(want, l.state.Failover); diff != "" {
+		t.Errorf("failover mismatch (-want +got):\n%s", diff)
+	}
+}
+
+func TestStalledBalancerDoesNotVouchForWhatItMissed(t *testing.T) {
+	t.Parallel()
+	l := newTimeline()
+
+	l.sampleAfter(75 * time.Second)
+	if !l.state.Outdated {
+		t.Error("the first state after a stall is not marked as outdated")
+	}
+	if diff := cmp.Diff([]event{{At: l.state.At, Kind: "stalled", Gap: 75000}}, l.state.Events); diff != "" {
+		t.Errorf("events mismatch (-want +got):\n%s", diff)
+	}
+
+	l.setLeader("n2", 3)
+	l.sampleAfter(time.Second)
+	if l.state.Outdated {
+		t.Error("the state is still outdated a second after the stall")
+	}
+	if !l.state.Failover.Unobserved {
+		t.Error("a failover that was found right after a stall counts as observed")
+	}
+}

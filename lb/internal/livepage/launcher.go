@@ -1,0 +1,123 @@
+package livepage
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"reflect"
+	"time"
+)
+
+// Control specifies the launcher's control socket and the token that a browser must present to use
+// it. The zero value disables the page's buttons.
+type Control struct {
+	Socket, Token string
+	Faults        bool // the launcher can partition a node from the network
+}
+
+func (c Control) enabled() bool { return c.Socket != "" && c.Token != "" }
+
+const (
+	// watchedPollInterval is how often the launcher is polled while the page has viewers. It is shorter
+	// than the time that health checks take to notice a paused node.
+	watchedPollInterval = 200 * time.Millisecond
+
+	// maxResponseBytes limits the size of the launcher's response.
+	maxResponseBytes = 64 << 10
+)
+
+// launcherStatus is what the launcher knows and health checks cannot tell. It matches the launcher's
+// report.PageStatus.
+type launcherStatus struct {
+	Command string           `json:"command"` // dengine-up invocation that selects this cluster
+	Load    string           `json:"load"`    // command that starts a load
+	Faults  map[string]fault `json:"faults"`  // by node name
+}
+
+// A fault describes a node that is not running normally.
+type fault struct {
+	Kind   string   `json:"kind"` // down, paused, cut_off or slow
+	Detail string   `json:"detail"`
+	Undo   []string `json:"undo"` // launcher commands that bring the node back, in order
+}
+
+// watchLauncher polls the launcher until ctx is done.
+func (p *Page) watchLauncher(ctx context.Context) {
+	for {
+		_, _ = p.pollLauncher(ctx) // the page shows a failure
+
+		interval := sampleInterval
+		if p.hasViewers() {
+			interval = watchedPollInterval
+		}
+		select {
+		case <-time.After(interval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// pollLauncher fetches the launcher's status and tells the viewers if it has changed. If the launcher
+// does not respond, its previous status is discarded.
+func (p *Page) pollLauncher(ctx context.Context) (*launcherStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxSilence)
+	defer cancel()
+	start := time.Now()
+	status, err := p.control.status(ctx)
+
+	p.mu.Lock()
+	isLatest := start.After(p.launcherAt) // a button's poll can overtake that of watchLauncher
+	changed := isLatest && !reflect.DeepEqual(status, p.launcher)
+	if isLatest {
+		p.launcher = status
+		p.launcherAt = start
+	}
+	p.mu.Unlock()
+
+	if changed {
+		p.update(false)
+	}
+	return status, err
+}
+
+// status fetches the launcher's status.
+func (c Control) status(ctx context.Context) (*launcherStatus, error) {
+	code, body, err := c.request(ctx, http.MethodGet, "/page")
+	if err != nil {
+		return nil, err
+	}
+	if code != http.StatusOK {
+		return nil, fmt.Errorf("get the state of the nodes: status %d", code)
+	}
+
+	var status launcherStatus
+	if err := json.Unmarshal(body, &status); err != nil {
+		return nil, fmt.Errorf("read the state of the nodes: %w", err)
+	}
+	return &status, nil
+}
+
+// request sends a request to the launcher's control socket and returns the response status and body.
+func (c Control) request(ctx context.Context, method, path string) (int, []byte, error) {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
+	}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
+
+	req, err := http.NewRequestWithContext(ctx, method, "http://launcher"+path, nil)
+	if err != nil {
+		return 0, nil, err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return 0, nil, err
+	}
+	defer resp.Body.Close()
+
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
+	return resp.StatusCode, body, err
+}
