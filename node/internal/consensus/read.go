@@ -34,6 +34,10 @@ func (g *Group) AwaitReadIndex(ctx context.Context) error {
 	if c == nil {
 		return g.startingError()
 	}
+	if err := g.awaitRivalsKnown(ctx); err != nil {
+		return err
+	}
+
 	err := c.reads.AwaitReadIndex(ctx)
 	return cmp.Or(g.role.OutOfService(), err) // the node may have gone out of service while we waited
 }

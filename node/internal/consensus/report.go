@@ -61,7 +61,7 @@ func (g *Group) Check(cond Condition) error {
 	switch {
 	case isWrite && g.IsStopping():
 		return ErrClosed
-	case c == nil, g.checkRivalsKnown() != nil:
+	case c == nil, cond != InService && g.checkRivalsKnown() != nil:
 		return g.startingError()
 	case cond == CaughtUp && !c.reads.Freshness.HasCaughtUp():
 		return cmp.Or(c.reads.CheckLeaderReachable(), g.startingError())

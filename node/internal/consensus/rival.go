@@ -44,10 +44,30 @@ func (g *Group) recordLeaderAt(t time.Time) {
 // checkRivalsKnown returns an error if this node must not serve yet because it may have a rival. raft
 // can win an election while the first check is waiting for a node that hangs.
 func (g *Group) checkRivalsKnown() error {
-	if !g.rivalsKnown.Load() && g.joiner.IsMinority() {
-		return errLookingForRivals
+	select {
+	case <-g.rivalsKnown:
+	default:
+		if g.joiner.IsMinority() {
+			return errLookingForRivals
+		}
 	}
 	return nil
+}
+
+// awaitRivalsKnown waits for the first check for rivals, whose requests all have timeouts.
+func (g *Group) awaitRivalsKnown(ctx context.Context) error {
+	if g.checkRivalsKnown() == nil {
+		return nil
+	}
+
+	select {
+	case <-g.rivalsKnown:
+		return nil
+	case <-g.ctx.Done():
+		return ErrClosed
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // A rivalWatch keeps a node out of service while its cluster is a minority that has a rival.
