@@ -413,7 +413,8 @@ func TestRequestsWaitAtBackendConnectionLimit(t *testing.T) {
 			defer c.Close()
 			r := bufio.NewReader(c)
 			for i := range 100 {
-				_, _ = io.WriteString(c, plainPost("/a"))
+				// With a body, the clients could not share the connection.
+				_, _ = io.WriteString(c, "POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
 				resp, err := http.ReadResponse(r, nil)
 				if err != nil || resp.StatusCode != http.StatusOK {
 					t.Errorf("request %d: got %v, %v, want 200", i, resp, err)

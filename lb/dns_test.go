@@ -75,11 +75,14 @@ func startNamedService(t *testing.T, serve func(ip string, ctx *fasthttp.Request
 func TestEachDNSAddressBecomesBackend(t *testing.T) {
 	t.Parallel()
 	const a, b, c = "127.0.0.11", "127.0.0.12", "127.0.0.13"
-	var bDown atomic.Bool
+	var bDown, cFollows atomic.Bool
 	cfg, dns := startNamedService(t, func(ip string, ctx *fasthttp.RequestCtx) {
 		ctx.SetBodyString(ip)
+		follows := ip == b || (ip == c && cFollows.Load())
 		if ip == b && bDown.Load() {
 			ctx.SetStatusCode(http.StatusInternalServerError)
+		} else if follows && string(ctx.Path()) == "/primary" {
+			ctx.SetStatusCode(http.StatusServiceUnavailable)
 		}
 	})
 	bal := startBalancer(t, cfg)
@@ -105,6 +108,7 @@ func TestEachDNSAddressBecomesBackend(t *testing.T) {
 		t.Errorf("address of the only backend = %q, want %q", name, cfg.Backends[0].HTTP)
 	}
 
+	cFollows.Store(true)
 	dns.set(t, nil, c, "::1", a, b, a)
 	checkBackends("three addresses", a, b, c)
 	dns.set(t, nil, b, a)

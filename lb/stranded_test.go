@@ -175,6 +175,19 @@ func TestWriteCompletesOnLeaderThatSteppedDown(t *testing.T) {
 	}
 }
 
+func TestSupersededLeaderGetsNoReads(t *testing.T) {
+	t.Parallel()
+	s := startTakeover(t)
+	s.release()
+	s.newStatus.Store(http.StatusOK)
+	eventually(t, "the new leader", func() bool { return s.Status().Leader == "new" })
+
+	for range 4 {
+		wantOK(t, do(t, client(t), "GET", s.url("/a"), ""), "new")
+	}
+	wantState(t, s.Status().Backends[0], "deposed", "new has superseded it")
+}
+
 // The backend's kernel keeps answering here, as it does if only the process is frozen.
 func TestStreamIsClosedOnlyIfHungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()

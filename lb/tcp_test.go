@@ -231,7 +231,7 @@ func TestTCPProxyPrefersNewerOfTwoPrimaries(t *testing.T) {
 	b.setHealth(200, 503)
 	bal.waitForView(t, 1, "b")
 	a.setHealth(200, 503)
-	bal.waitForView(t, 2, "b")
+	eventually(t, "the first database to be deposed", func() bool { return bal.Status().Backends[0].State == "deposed" })
 
 	if got := connect(t, bal.Addr()).query(); got != "b" {
 		t.Errorf("connected to %q, want the database that became primary most recently", got)

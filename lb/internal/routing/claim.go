@@ -21,6 +21,7 @@ func (be *Backend) updateClaim(o healthcheck.Observation) {
 	if !o.Report.Primary && reportsRole(o) {
 		be.claim = 0
 		be.claimingSince = time.Time{}
+		be.hasRoles = true
 	}
 	if o.Report.Primary && be.claimingSince.IsZero() {
 		be.claimingSince = time.Now()
@@ -60,11 +61,20 @@ func isTimeout(err error) bool {
 		errors.Is(err, syscall.EHOSTUNREACH)
 }
 
+// hasRoles reports whether a backend that loses to another's claim must be kept from reads. That is so unless
+// followers may serve reads and every backend has only ever claimed the lead, as with a catch-all route. Our
+// choice of leader is then arbitrary, and no better informed than the others. r.mu must be held.
+func (r *Registry) hasRoles() bool {
+	return r.cfg.Checks.ReplicaPath == "" || slices.ContainsFunc(r.backends, func(be *Backend) bool { return be.hasRoles })
+}
+
 // grantClaims assigns a claim to each primary that lacks one. A backend that may be reporting an old
 // role has to wait until no other primary is passing its checks. r.mu must be held.
 func (r *Registry) grantClaims() {
 	isIncumbent := func(be *Backend) bool { return be.observation.Report.Primary && be.claim != 0 }
+	hasRoles := r.hasRoles()
 	for _, be := range r.backends {
+		be.hasRoles = hasRoles
 		if !be.observation.Report.Primary || be.claim != 0 {
 			continue
 		}

@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,18 +14,24 @@ import (
 	"go.uber.org/zap"
 )
 
-// Each history lists the results of health checks, after which b must be the leader.
-func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
-	t.Parallel()
+// play feeds r the result of a health check, such as "a=primary".
+func (r *Registry) play(event string) {
 	observations := map[string]healthcheck.Observation{
 		"primary":  {Up: true, Report: healthcheck.Report{Primary: true, Ready: true}},
 		"replica":  {Up: true, Report: healthcheck.Report{Replica: true, Following: true, Ready: true}},
 		"follower": {Up: true, Report: healthcheck.Report{Replica: true, Ready: true}}, // the replica path does not exist
 		"neither":  {Err: healthcheck.NoRoleError("503")},
 		"refused":  {Err: syscall.ECONNREFUSED},
+		"reset":    {Err: syscall.ECONNRESET},
 		"silent":   {Err: os.ErrDeadlineExceeded},
 	}
+	backend, state, _ := strings.Cut(event, "=")
+	r.observe(r.backends[backend[0]-'a'], nil, observations[state])
+}
 
+// Each history lists the results of health checks, after which b must be the leader.
+func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
+	t.Parallel()
 	for name, history := range map[string]string{
 		"restart":                      "a=primary b=replica a=neither b=primary a=primary",
 		"restart of the whole host":    "a=primary b=replica a=refused b=primary a=neither a=primary",
@@ -47,8 +54,7 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 		cfg.Checks.PrimaryPath = healthcheck.PathPrimary
 		r := New(t.Context(), cfg, zap.NewNop())
 		for event := range strings.FieldsSeq(history) {
-			backend, state, _ := strings.Cut(event, "=")
-			r.observe(r.backends[backend[0]-'a'], nil, observations[state])
+			r.play(event)
 		}
 
 		v := r.View()
@@ -61,17 +67,36 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 	}
 }
 
+func TestSupersededPrimaryIsNotAReader(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		replicaPath, history string
+		want                 []int
+	}{
+		{"/replica", "a=primary b=replica b=primary", []int{1}},
+		{"/replica", "a=primary b=replica a=refused b=primary a=primary", []int{1}},
+		{"/replica", "b=primary c=replica a=refused a=primary", []int{1, 2}},
+		{"/replica", "a=primary b=replica b=primary a=replica", []int{0, 1}},
+		{"/replica", "b=primary a=primary", []int{0, 1}},
+		{"", "b=primary a=primary", []int{1}},
+	} {
+		cfg := threeBackends()
+		cfg.Checks.PrimaryPath = healthcheck.PathPrimary
+		cfg.Checks.ReplicaPath = tt.replicaPath
+		r := New(t.Context(), cfg, zap.NewNop())
+		for event := range strings.FieldsSeq(tt.history) {
+			r.play(event)
+		}
+
+		if got := r.View().Readers; !slices.Equal(got, tt.want) {
+			t.Errorf("%s with replica path %q: Readers = %v, want %v", tt.history, tt.replicaPath, got, tt.want)
+		}
+	}
+}
+
 // Each history lists the results of health checks, and the moment when a write is sent to a.
 func TestOnlyNewClaimReplacesFrozenLeader(t *testing.T) {
 	t.Parallel()
-	observations := map[string]healthcheck.Observation{
-		"primary": {Up: true, Report: healthcheck.Report{Primary: true, Ready: true}},
-		"neither": {Err: healthcheck.NoRoleError("503")},
-		"refused": {Err: syscall.ECONNREFUSED},
-		"reset":   {Err: syscall.ECONNRESET},
-		"silent":  {Err: context.DeadlineExceeded},
-	}
-
 	for history, want := range map[string]bool{
 		"a=primary b=neither write a=silent b=primary":                     true,
 		"a=primary b=neither write b=primary a=silent":                     true,
@@ -95,10 +120,10 @@ func TestOnlyNewClaimReplacesFrozenLeader(t *testing.T) {
 			var sentAt time.Time
 			for event := range strings.FieldsSeq(history) {
 				<-time.After(time.Second)
-				if backend, state, ok := strings.Cut(event, "="); ok {
-					r.observe(r.backends[backend[0]-'a'], nil, observations[state])
-				} else {
+				if event == "write" {
 					sentAt = time.Now()
+				} else {
+					r.play(event)
 				}
 			}
 
