@@ -131,7 +131,26 @@ func peekHeaders(in *bufio.Reader) ([]byte, error) {
 		if end := bytes.Index(data, []byte("\r\n\r\n")); end >= 0 {
 			return data[:end+len("\r\n")], nil
 		}
+		if err := checkIncomplete(data); err != nil {
+			return nil, err
+		}
 	}
+}
+
+// checkIncomplete rejects the start of a response that cannot become valid. Its sender may consider it
+// complete, so we would wait for the rest in vain.
+func checkIncomplete(data []byte) error {
+	const prefix = "HTTP/"
+	if n := min(len(data), len(prefix)); string(data[:n]) != prefix[:n] {
+		return badResponse("status line")
+	}
+
+	data = bytes.TrimSuffix(data, []byte("\r")) // its LF may be on the way
+	lines := bytes.Count(data, []byte("\r\n"))
+	if bytes.Count(data, []byte("\n")) != lines || bytes.Count(data, []byte("\r")) != lines {
+		return badResponse("lines must end in CR LF")
+	}
+	return nil
 }
 
 // parse validates the peeked headers and then consumes them using fasthttp.

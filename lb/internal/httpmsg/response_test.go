@@ -4,10 +4,12 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
+	"io"
 	"math"
 	"regexp"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
@@ -58,6 +60,30 @@ func TestOnlyValidResponseHeadersAreForwarded(t *testing.T) {
 		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
 		if got != want+"\r\n" {
 			t.Errorf("%q was forwarded as %q, want %q", in, got, want+"\r\n")
+		}
+	}
+}
+
+// The backend keeps the connection open, so any attempt to read more would hang.
+func TestInvalidResponseIsRejectedWithoutWaitingForMore(t *testing.T) {
+	t.Parallel()
+	errWouldHang := errors.New("waited for more")
+	for in, want := range map[string]error{
+		"HTTP/1.1 200 OK\nContent-Length: 2\n\nhi":       ErrBadResponse,
+		"HTTP/1.1 200 OK\r\nContent-Length: 2\n\r\nhi":   ErrBadResponse,
+		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\nhi":   ErrBadResponse,
+		"HTTP/1.1 200 OK\rContent-Length: 2\r\rhi":       ErrBadResponse,
+		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 \n\n": ErrBadResponse,
+		"-ERR unknown command\r\n":                       ErrBadResponse,
+		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r":     errWouldHang,
+		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n\n": nil,
+	} {
+		for _, source := range []io.Reader{strings.NewReader(in), iotest.OneByteReader(strings.NewReader(in))} {
+			var r Response
+			err := r.Read(bufio.NewReader(io.MultiReader(source, iotest.ErrReader(errWouldHang))), Expectation{}, nil)
+			if !errors.Is(err, want) {
+				t.Errorf("%q: error = %v, want %v", in, err, want)
+			}
 		}
 	}
 }
