@@ -166,7 +166,7 @@ func (d *Disk) freeze() {
 // FreezeAt arranges for the disk to freeze just before the first operation that matches the regular
 // expression pattern, or skip operations after that. Operations are matched as a verb followed by a
 // relative path, such as "fsync data/votes". The verbs are create, write, truncate, allocate,
-// punch, fsync, rename and remove.
+// punch, fsync, rename and remove. A write also has its offset, as in "write 0 data/votes".
 func (d *Disk) FreezeAt(pattern string, skip int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -206,7 +206,7 @@ func (n *node) Read(_ context.Context, _ fs.FileHandle, b []byte, offset int64) 
 
 // Write writes b at offset. The data is not durable until it is synced.
 func (n *node) Write(ctx context.Context, _ fs.FileHandle, b []byte, offset int64) (uint32, syscall.Errno) {
-	return uint32(len(b)), n.write(ctx, "write", write{int(offset), slices.Clone(b)})
+	return uint32(len(b)), n.write(ctx, fmt.Sprint("write ", offset), write{int(offset), slices.Clone(b)})
 }
 
 func (n *node) write(ctx context.Context, verb string, w write) syscall.Errno {

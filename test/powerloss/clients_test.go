@@ -20,10 +20,11 @@ import (
 // generator is not suitable here because it only overwrites a few small counters. The state would
 // never grow, and no append would span multiple disk pages.
 type clients struct {
-	byNode   map[node]*noretry.Client
-	stop     context.CancelFunc // nil when no writers are running
-	running  sync.WaitGroup
-	largeKey string // empty if there is no large value
+	byNode    map[node]*noretry.Client
+	stop      context.CancelFunc // nil when no writers are running
+	running   sync.WaitGroup
+	largeKey  string // empty if there is no large value
+	largeSize int
 
 	mu             sync.Mutex
 	lastSent       int                     // number of the most recent write
@@ -35,12 +36,18 @@ type clients struct {
 func smallKey(n int) string   { return fmt.Sprint("short/", n) }
 func smallValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
 
-// largeValue returns n followed by almost 1 MiB of small 64-bit integers, which resemble the page
+// Sizes of large values.
+const (
+	journaledBytes = 100 << 10 // fills the log's journal quickly
+	largeBytes     = 1 << 20   // bypasses the journal
+)
+
+// largeValue returns almost size bytes: n followed by small 64-bit integers, which resemble the page
 // IDs in a bbolt file.
-func largeValue(n int) string {
+func largeValue(n, size int) string {
 	rng := rand.New(rand.NewPCG(uint64(n), 0))
-	b := fmt.Appendf(make([]byte, 0, 1<<20), "%d %*s", n, n%8, "")
-	for len(b) < 1<<20-8 {
+	b := fmt.Appendf(make([]byte, 0, size), "%d %*s", n, n%8, "")
+	for len(b) < size-8 {
 		b = binary.LittleEndian.AppendUint64(b, 1+rng.Uint64N(3))
 	}
 	return string(b)
@@ -113,18 +120,23 @@ func (c *cluster) startSmallWrites() context.Context {
 	return ctx
 }
 
-// startLargeWrites is like startSmallWrites but also sends large writes to the leader until one
-// fails.
-func (c *cluster) startLargeWrites() {
+// startWrites is like startSmallWrites. Unless valueBytes is zero, it also sends values of that size to
+// the leader until a write fails.
+func (c *cluster) startWrites(valueBytes int) {
 	c.t.Helper()
 	ctx := c.startSmallWrites()
+	if valueBytes == 0 {
+		return
+	}
+
 	leader, _ := c.roles()
 	w := &c.clients
 	key := fmt.Sprint("long/", c.rng.Uint64())
 	w.largeKey = key
+	w.largeSize = valueBytes
 
 	w.startWriter(ctx, 20*time.Millisecond, func(n int) bool {
-		if w.put(leader, key, largeValue(n)) != noretry.Acked {
+		if w.put(leader, key, largeValue(n, valueBytes)) != noretry.Acked {
 			return false // this write could still be applied and overwrite a later one
 		}
 		w.mu.Lock()
@@ -191,7 +203,7 @@ func (c *cluster) checkLargeValue(p node) {
 	if n < c.clients.lastLargeAcked {
 		c.t.Fatalf("the large value on %s is from write %d, but the later write %d was acknowledged", p.Name, n, c.clients.lastLargeAcked)
 	}
-	if want := largeValue(n); resp.Body != want {
+	if want := largeValue(n, c.clients.largeSize); resp.Body != want {
 		c.t.Fatalf("large write %d is corrupt on %s (read %d bytes, wrote %d)", n, p.Name, len(resp.Body), len(want))
 	}
 }

@@ -60,9 +60,10 @@ type testPlan struct {
 var defaultPlans = []testPlan{
 	{true, []string{"append", "election", "slow leader", "conflict"}},
 	{false, []string{"large append", "file growth", "install snapshot", "recover"}},
-	{true, []string{"compaction", "failed fsync", "kill", "restore"}},
+	{true, []string{"compaction", "failed checkpoint", "kill", "restore"}},
 	{false, []string{"snapshot", "start", "new member", "online restore"}},
-	{false, []string{"space release", "space reuse"}},
+	{false, []string{"space release", "space reuse", "clean stop", "upgrade"}},
+	{true, []string{"failed append", "kill in append", "checkpoint", "journal wrap", "truncation"}},
 }
 
 func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {
@@ -70,6 +71,7 @@ func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {
 	c.worstCase = plan.worstCase
 	run := func(name string, scenario func(*cluster)) {
 		t.Log(time.Now().UTC().Format(time.StampMilli), name)
+		c.scenario = name
 		scenario(c)
 		c.deleteLargeValue()
 		tally.add("scenarios: "+name, 1)

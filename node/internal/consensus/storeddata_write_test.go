@@ -52,9 +52,13 @@ func writeStoredData(t *testing.T, base string) {
 		_, err := os.Stat(filepath.Join(c.Configs[1].DataDir, "succeeded.json"))
 		return err
 	})
+
+	// Copy n1's directory while it is idle, since stopping would empty its journal.
+	failOn(t, os.Remove(filepath.Join(c.Configs[0].DataDir, "admin.sock")))
+	failOn(t, os.Remove(filepath.Join(c.Configs[0].DataDir, "kv.sock")))
+	failOn(t, os.CopyFS(filepath.Join(dir, storedRecovered), os.DirFS(c.Configs[0].DataDir)))
 	c.StopAll()
 
-	failOn(t, os.CopyFS(filepath.Join(dir, storedRecovered), os.DirFS(c.Configs[0].DataDir)))
 	failOn(t, os.CopyFS(filepath.Join(dir, storedMember), os.DirFS(c.Configs[1].DataDir)))
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive)

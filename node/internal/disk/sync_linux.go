@@ -2,15 +2,19 @@ package disk
 
 import (
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
 
 // SyncData flushes f's data to disk. It skips metadata that is not needed to read the data back,
 // such as the modification time, so an in-place overwrite costs only one disk write.
+//
+// It uses package syscall, as bbolt and os.File do, because that is where bench/slow-fsync.sh adds
+// its delay.
 func SyncData(f *os.File) error {
 	for {
-		if err := unix.Fdatasync(int(f.Fd())); err != unix.EINTR {
+		if err := syscall.Fdatasync(int(f.Fd())); err != syscall.EINTR {
 			return err
 		}
 	}

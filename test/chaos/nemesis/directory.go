@@ -223,7 +223,7 @@ func copyFile(from, to string) (err error) {
 // snapshots, only the newest is included.
 func filesOfKind(dir, kind string) ([]string, error) {
 	patterns := map[string][]string{
-		"log":      {"raft.db", "log.end"},
+		"log":      {"raft.db", "log.journal", "log.end"},
 		"vote":     {"votes"},
 		"snapshot": {"snapshots/*/state.bin", "snapshots/*/meta.json"},
 		"identity": {"node.json", "starts.json"},
@@ -273,6 +273,9 @@ func corruptFile(dir, kind string, r *Random) (string, error) {
 	}
 
 	bit := r.IntN(8 * used)
+	for name == "log.journal" && b[bit/8] == 0 { // most of a journal is padding, which is never read
+		bit = r.IntN(8 * used)
+	}
 	b[bit/8] ^= 1 << (bit % 8)
 	f, err := os.OpenFile(file, os.O_WRONLY, 0)
 	if err != nil {

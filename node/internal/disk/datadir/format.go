@@ -5,13 +5,46 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/dengine/dengine/internal/files/durable"
 )
 
-// identityFormat is the format version of the entire directory.
-const identityFormat = 5
+// Format versions of the entire directory. It has journalFormat while the log's journal may hold
+// entries, because a version that only knows identityFormat would start without them.
+const (
+	identityFormat = 5
+	journalFormat  = 6
+)
 
 // logStore identifies raft-boltdb in the identity file.
 const logStore = "bolt"
+
+// Journaled reports whether the log's journal may hold entries.
+func (i Identity) Journaled() bool { return i.Format == journalFormat }
+
+// SetJournaled records whether the log's journal may hold entries, and waits for the result to reach
+// the disk.
+func (d *Dir) SetJournaled(journaled bool) error {
+	if journaled && d.Identity().Journaled() {
+		return durable.SyncDir(d.Path) // the run that set the format may have been killed before this
+	}
+
+	// A node that is stopping must not write to a directory that has been swapped for its own, or
+	// that it has already unlocked because the disk was too slow.
+	held, err := d.lock.Stat()
+	if err != nil {
+		return err
+	}
+	if found, err := os.Stat(d.File(lockFile)); err != nil || !os.SameFile(held, found) {
+		return fmt.Errorf("data directory %s has been moved or replaced", d.Path)
+	}
+
+	format := identityFormat
+	if journaled {
+		format = journalFormat
+	}
+	return d.Update(func(i *Identity) { i.Format = format })
+}
 
 // checkFormat returns an error with instructions if the data directory has an unknown format or log
 // store. It does not modify the directory, so the version that created it can still use it.
@@ -23,11 +56,11 @@ func checkFormat(dir string) error {
 			continue
 		}
 
-		if id.Format != identityFormat || id.LogStore != logStore {
-			return fmt.Errorf("data directory %s has format %d and log store %q, but this version needs format %d and %q, "+
+		if id.Format < identityFormat || id.Format > journalFormat || id.LogStore != logStore {
+			return fmt.Errorf("data directory %s has format %d and log store %q, but this version needs format %d or %d and %q, "+
 				`so it was left unchanged; run the version that wrote it, or move the data with that version's `+
 				`"dengine-node backup --format json" and this version's "dengine-node restore"; see docs/reference/compatibility.md`,
-				dir, id.Format, id.LogStore, identityFormat, logStore)
+				dir, id.Format, id.LogStore, identityFormat, journalFormat, logStore)
 		}
 	}
 	return nil

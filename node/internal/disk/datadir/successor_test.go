@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"os"
 	"testing"
 	"time"
 )
@@ -17,5 +18,26 @@ func TestReplacementClusterCountsAsNewerDespiteClockSkew(t *testing.T) {
 
 	if next.Generation <= ahead {
 		t.Errorf("new cluster's generation number = %d, want more than its predecessor's %d", next.Generation, ahead)
+	}
+}
+
+// The old log is incomplete without its journal, which the successor would overwrite.
+func TestSuccessorArchivesJournal(t *testing.T) {
+	t.Parallel()
+	d, err := Open(t.TempDir(), "n1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	if err := os.WriteFile(d.File(JournalFile), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	cluster, err := d.BecomeNewCluster("n1", []Predecessor{{}}, func(*Dir) error { return nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(d.File(archivePrefix + cluster[:8] + "/" + JournalFile)); err != nil {
+		t.Errorf("the journal was not archived: %v", err)
 	}
 }

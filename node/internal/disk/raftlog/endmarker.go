@@ -19,13 +19,12 @@ const endFileName = "log.end"
 // is compared with the log at startup to detect truncation. The log alone is not enough for this,
 // because a file that has lost its last transactions is still a valid bbolt file.
 //
-// The marker is overwritten in place after each append has reached the disk. It is not synced, so
+// The marker is overwritten in place after each append has reached the disk. It is synced later, so
 // this only costs a copy into the page cache, which is enough to survive the process being killed.
 // After a power failure, the marker may be behind the log but is never ahead of it. To maintain
 // that invariant, it is rewound and synced before entries are removed from the end of the log.
 //
-// An endMarker is not safe for concurrent use. It relies on storage.DiskWatch to serialise log
-// writes.
+// An endMarker is not safe for concurrent use. Log.appendMu serialises its writes.
 type endMarker struct {
 	file *os.File
 	last entryID
@@ -91,13 +90,13 @@ func (e *endMarker) record(last entryID) error {
 	return nil
 }
 
-// rewind makes sure that the marker does not point past index. It must be called before any later
+// rewind makes sure that the marker does not point past end. It must be called before any later
 // entries are removed. It writes and syncs the marker even if it already looks low enough, since a
 // previous run may have rewound it without syncing.
-func (e *endMarker) rewind(index uint64) error {
+func (e *endMarker) rewind(end entryID) error {
 	last := e.last
-	if index < last.index {
-		last = entryID{index: index}
+	if end.index < last.index {
+		last = end
 	}
 	if err := e.record(last); err != nil {
 		return err

@@ -1,13 +1,9 @@
 package raftlog
 
-import (
-	"os"
-
-	"github.com/dengine/dengine/node/internal/disk/datadir"
-)
+import "github.com/dengine/dengine/node/internal/disk/datadir"
 
 // ReleaseSpace returns the pages of deleted entries to the file system, which bbolt never does. It
-// blocks writes, but not reads, while it scans the log. It must not be called after a failed write.
+// blocks writes, but not reads, while it scans the log.
 //
 // It only deallocates pages that bbolt's next transaction would be free to overwrite: those that
 // neither the last commit, which is on disk, nor any open transaction refers to. It is therefore as
@@ -15,8 +11,8 @@ import (
 func (l *Log) ReleaseSpace() error {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
-	if l.closed { // someone else may be writing to the file by now
-		return os.ErrClosed
+	if l.writeErr != nil { // if it is closed, someone else may be writing to the file by now
+		return l.writeErr
 	}
 
 	pages, err := checkBolt(l.Path, false, "conf", "logs")

@@ -112,23 +112,23 @@ func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load
 // Do waits for earlier writes to finish, then calls write and returns its error. op describes the
 // write in messages, for example "append to the log". After a failure, Do returns the original
 // error without calling write.
-func (w *DiskWatch) Do(op string, write func() error) error {
+func (w *DiskWatch) Do(op string, write func() error) error { return w.do(op, 2, write) }
+
+// doShort is like Do, but for an append to the journal. It takes only half as long as a transaction in
+// raft-boltdb, so the time limit has to allow for four times its duration.
+func (w *DiskWatch) doShort(op string, write func() error) error { return w.do(op, 4, write) }
+
+// do implements Do, and raises the time limit to headroom times the duration of the write.
+func (w *DiskWatch) do(op string, headroom time.Duration, write func() error) error {
 	w.writeMu.Lock()
-	start := clock.Now()
-	w.current.Store(&diskWrite{op, start})
+	w.current.Store(&diskWrite{op, clock.Now()})
 
-	err := w.Failure()
-	if err == nil {
-		if err = write(); err != nil {
-			err = fmt.Errorf("%s: %w", op, err)
-			w.Fail(err)
-		}
-	}
+	err := w.attempt(op, write)
 
-	took := time.Since(start)
+	took := time.Since(w.current.Load().start)
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
 	limit := time.Duration(w.limit.Load())
-	w.limit.Store(int64(min(max(2*took, limit/2, w.timeout), maxLimitFactor*w.timeout)))
+	w.limit.Store(int64(min(max(headroom*took, limit/2, w.timeout), maxLimitFactor*w.timeout)))
 	w.current.Store(nil)
 	w.writeMu.Unlock()
 
@@ -141,6 +141,39 @@ func (w *DiskWatch) Do(op string, write func() error) error {
 		w.onRecovered(took, op)
 	}
 	return err
+}
+
+// restartClock is called by the current write once it no longer waits for one in the background, whose
+// duration is not its own.
+func (w *DiskWatch) restartClock() { w.current.Store(&diskWrite{w.current.Load().op, clock.Now()}) }
+
+// doInBackground is like Do, but neither waits for other writes nor delays them. If write hangs, it is
+// only reported as a stall once another write waits for it, since the node works normally until then.
+func (w *DiskWatch) doInBackground(op string, write func() error) error {
+	start := clock.Now()
+	err := w.attempt(op, write)
+
+	took := time.Since(start)
+	if took >= w.timeout {
+		w.stalls.Add(1)
+	}
+	if took >= time.Duration(w.limit.Load()) {
+		w.onRecovered(took, op)
+	}
+	return err
+}
+
+// attempt calls write unless there has been a failure, and records its error as one.
+func (w *DiskWatch) attempt(op string, write func() error) error {
+	if err := w.Failure(); err != nil {
+		return err
+	}
+	if err := write(); err != nil {
+		err = fmt.Errorf("%s: %w", op, err)
+		w.Fail(err)
+		return err
+	}
+	return nil
 }
 
 // Fail records a permanent failure, after which the node does not write, send or accept anything.

@@ -61,7 +61,7 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 	}
 
 	if max(last, snapshotIndex) < endIndex {
-		return datadir.Damaged(dir, s.files.Path,
+		return datadir.Damaged(dir, s.files.Paths(),
 			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
 	}
 	return nil

@@ -1,0 +1,180 @@
+package raftlog
+
+import (
+	"bytes"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"os"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+)
+
+// An epoch is a random number that is stored in raft-boltdb and in each of the journal's records.
+// Only records with the stored epoch count, so replacing it empties the journal.
+type epoch [epochBytes]byte
+
+const epochBytes = 16
+
+// noEpoch means that none of the journal's records count.
+var noEpoch epoch
+
+// keyEpoch is the epoch's key in raft-boltdb's key-value bucket.
+const keyEpoch = "JournalEpoch"
+
+func newEpoch() (e epoch) {
+	rand.Read(e[:]) // cannot fail as of Go 1.24
+	return e
+}
+
+// encode returns e followed by its checksum.
+func (e epoch) encode() []byte {
+	return binary.LittleEndian.AppendUint32(e[:], crc32.Checksum(e[:], castagnoli))
+}
+
+// loadEpoch reads the epoch from raft-boltdb. It is stored before the directory first has the journal's
+// format, and is never deleted.
+func (l *Log) loadEpoch() error {
+	identity := l.dir.Identity()
+	return l.catchDamage(func() error {
+		b, err := l.bolt.Get([]byte(keyEpoch))
+		if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+			if identity.Journaled() && identity.Joined {
+				return datadir.Damaged(l.dir.Path, l.Path, errors.New("the journal's epoch is missing"))
+			}
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		copy(l.epoch[:], b)
+		if !bytes.Equal(b, l.epoch.encode()) {
+			return datadir.Damaged(l.dir.Path, l.Path, fmt.Errorf("the journal's epoch: %w", errChecksum))
+		}
+		return nil
+	})
+}
+
+// setEpoch empties the journal. It checkpoints the entries, and then replaces the epoch with e. The
+// caller must hold appendMu.
+func (l *Log) setEpoch(e epoch) error {
+	if err := l.Checkpoint(); err != nil {
+		return err
+	}
+	if e == l.epoch {
+		return nil
+	}
+
+	if err := l.update(func() error { return l.bolt.Set([]byte(keyEpoch), e.encode()) }); err != nil {
+		return err
+	}
+	l.epoch = e
+	l.epochUsed = false
+	return nil
+}
+
+// cancelRecords makes sure that none of the journal's records can be replayed. The caller must hold
+// appendMu.
+func (l *Log) cancelRecords() error {
+	switch {
+	case l.journal == nil:
+		return l.setEpoch(noEpoch)
+	case l.epochUsed:
+		return l.setEpoch(newEpoch())
+	}
+	return nil
+}
+
+// replayJournal loads the entries that only the journal holds into memory. It writes nothing.
+func (l *Log) replayJournal() error {
+	if err := l.loadEpoch(); err != nil || l.epoch == noEpoch {
+		return err
+	}
+	last, err := l.LastIndex()
+	if err != nil {
+		return err
+	}
+
+	path := l.dir.File(journalFileName)
+	journaled := l.dir.Identity().Journaled()
+	journal, err := readJournal(path)
+	if errors.Is(err, os.ErrNotExist) && !journaled { // StartJournal was interrupted, so there were no records
+		return nil
+	}
+	if err != nil {
+		return datadir.Unreadable(l.dir.Path, path, err)
+	}
+	logs, err := replay(journal, l.epoch, last)
+	if err != nil {
+		return datadir.Damaged(l.dir.Path, l.Paths(), err)
+	}
+	if len(logs) == 0 {
+		return nil
+	}
+
+	// Version 0.1.0 may have truncated the log in the meantime, without replacing the epoch.
+	if !journaled {
+		return datadir.Damaged(l.dir.Path, path, errors.New("it holds entries, but the format in node.json says that it is empty"))
+	}
+	l.tail.add(logs, recordBytes(logs))
+	return nil
+}
+
+// StartJournal makes later appends use the journal. Until StopJournal, the directory has a format
+// that version 0.1.0 refuses. Call it after the log has been verified.
+func (l *Log) StartJournal() error {
+	l.appendMu.Lock()
+	defer l.appendMu.Unlock()
+
+	f, err := openJournal(l.dir.File(journalFileName))
+	if err != nil {
+		return err
+	}
+	if err := l.setEpoch(newEpoch()); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := l.dir.SetJournaled(true); err != nil {
+		return errors.Join(err, f.Close())
+	}
+
+	l.journal = f
+	l.tail.open.Store(true)
+	return nil
+}
+
+// HasJournal reports whether StopJournal has anything to do.
+func (l *Log) HasJournal() bool {
+	l.appendMu.Lock()
+	defer l.appendMu.Unlock()
+	return l.epoch != noEpoch || l.dir.Identity().Journaled()
+}
+
+// StopJournal empties the journal, whether this run or an earlier one wrote it, and gives the
+// directory the format that version 0.1.0 can open. Call it after the log has been verified.
+func (l *Log) StopJournal() error {
+	l.appendMu.Lock()
+	defer l.appendMu.Unlock()
+
+	if err := l.closeJournal(); err != nil {
+		return err
+	}
+	if err := l.setEpoch(noEpoch); err != nil {
+		return err
+	}
+	return l.dir.SetJournaled(false)
+}
+
+// closeJournal makes later appends bypass the journal. The caller must hold appendMu.
+func (l *Log) closeJournal() error {
+	f := l.journal
+	if f == nil {
+		return nil
+	}
+	l.journal = nil
+	l.tail.open.Store(false)
+	return f.Close()
+}

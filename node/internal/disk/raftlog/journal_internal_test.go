@@ -1,0 +1,156 @@
+package raftlog
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+	"slices"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/google/go-cmp/cmp"
+	"github.com/hashicorp/raft"
+)
+
+func TestReplayContinuesLogWithCurrentEpoch(t *testing.T) {
+	t.Parallel()
+	current := epoch{1}
+	record := func(from, to uint64) []byte { return encodeRecord(nil, current, entries(from, to)) }
+	stale := func(from, to uint64) []byte { return encodeRecord(nil, epoch{2}, entries(from, to)) }
+	damaged := func(from, to uint64) []byte {
+		b := record(from, to)
+		b[entriesOffset]++
+		return b
+	}
+
+	for _, tt := range []struct {
+		name    string
+		records [][]byte // follow a log that ends at entry 10
+		want    []*raft.Log
+		wantErr bool
+	}{
+		{"consecutive", [][]byte{record(11, 12), record(13, 13)}, entries(11, 13), false},
+		{"wrapped", [][]byte{record(13, 14), record(3, 10), record(11, 12)}, entries(11, 14), false},
+		{"from before a truncation", [][]byte{record(11, 11), stale(12, 13)}, entries(11, 11), false},
+		{"torn last record", [][]byte{record(11, 12), damaged(13, 13)}, entries(11, 12), false},
+		{"damaged after its checkpoint", [][]byte{damaged(9, 10), record(11, 11)}, entries(11, 11), false},
+		{"damaged first record", [][]byte{damaged(11, 12), record(13, 13)}, nil, true},
+		{"damaged middle record", [][]byte{record(11, 11), damaged(12, 12), record(13, 13)}, nil, true},
+		{"duplicate record", [][]byte{record(11, 11), record(11, 11)}, nil, true},
+	} {
+		got, err := replay(slices.Concat(tt.records...), current, 10)
+		if (err != nil) != tt.wantErr {
+			t.Errorf("%s: error = %v, want an error: %v", tt.name, err, tt.wantErr)
+		}
+		if diff := cmp.Diff(tt.want, got); diff != "" {
+			t.Errorf("%s: entries (-want +got):\n%s", tt.name, diff)
+		}
+	}
+}
+
+// Whatever the journal contains, replay must not panic, and must only return entries that are there.
+func FuzzReplay(f *testing.F) {
+	e := epoch{1}
+	f.Add(bytes.TrimRight(encodeRecord(nil, e, entries(1, 3)), "\x00"), uint64(0))
+	f.Add(slices.Concat(encodeRecord(nil, e, entries(7, 7)), encodeRecord(nil, e, entries(5, 6))), uint64(4))
+
+	f.Fuzz(func(t *testing.T, input []byte, last uint64) {
+		// The fuzzer cannot guess a checksum, so also try its input with a correct one.
+		sealed := append(slices.Clone(input), make([]byte, entriesOffset)...)
+		if body, _, ok := cutField(sealed[lengthOffset:]); ok {
+			sum := crc32.Checksum(sealed[lengthOffset:indexOffset+len(body)], castagnoli)
+			binary.LittleEndian.PutUint32(sealed[checksumOffset:], sum)
+		}
+
+		for _, journal := range [][]byte{input, sealed} {
+			logs, _ := replay(journal, e, last)
+			for i, entry := range logs {
+				if want := last + 1 + uint64(i); entry.Index != want {
+					t.Fatalf("replayed entry %d, want entry %d", entry.Index, want)
+				}
+			}
+
+			if record := decodeRecord(journal, e); record != nil {
+				if !bytes.HasPrefix(journal, bytes.TrimRight(encodeRecord(nil, e, record), "\x00")) {
+					t.Fatalf("decoded %v, which the record does not contain", record)
+				}
+			}
+		}
+	})
+}
+
+func TestDamagedEpochIsRefused(t *testing.T) {
+	t.Parallel()
+	dir := openDir(t)
+	log := openLog(t, dir)
+	must(t, log.StartJournal())
+
+	stored := log.epoch.encode()
+	stored[0] ^= 1
+	must(t, log.bolt.Set([]byte(keyEpoch), stored))
+	must(t, log.Close())
+
+	if _, err := Open(dir); !errors.Is(err, datadir.ErrDamaged) {
+		t.Errorf("Open returned %v, want ErrDamaged", err)
+	}
+}
+
+// Entries move from the journal to raft-boltdb while they are being read and more are being appended.
+func TestEntriesStayReadableDuringCheckpoints(t *testing.T) {
+	t.Parallel()
+	const count = 2 * JournalBytes / blockBytes
+	log := openTestLog(t)
+	must(t, log.StartJournal())
+	must(t, log.StoreLogs(entries(1, 1)))
+
+	appended := make(chan error, 1)
+	repeat := func(f func() error) <-chan error {
+		result := make(chan error, 1)
+		go func() {
+			var err error
+			for err == nil && len(appended) == 0 {
+				err = f()
+			}
+			result <- err
+		}()
+		return result
+	}
+	checkpointed := repeat(log.Checkpoint)
+	var seen uint64
+	read := repeat(func() error {
+		last, err := log.LastIndex()
+		if last < seen {
+			return errors.Join(err, errors.New("the last index went backwards"))
+		}
+		seen = last
+		return log.GetLog(last, new(raft.Log))
+	})
+
+	var err error
+	for index := uint64(2); index <= count && err == nil; index++ {
+		err = log.StoreLogs(entries(index, index))
+	}
+	appended <- err
+	must(t, errors.Join(err, <-checkpointed, <-read))
+
+	if diff := cmp.Diff(entries(1, count), readAll(t, log)); diff != "" {
+		t.Errorf("log (-want +got):\n%s", diff)
+	}
+}
+
+// readAll returns all of the log's entries.
+func readAll(t *testing.T, log *Log) (logs []*raft.Log) {
+	t.Helper()
+	first, err := log.FirstIndex()
+	must(t, err)
+	last, err := log.LastIndex()
+	must(t, err)
+
+	for index := max(first, 1); index <= last; index++ {
+		entry := new(raft.Log)
+		must(t, log.GetLog(index, entry))
+		logs = append(logs, entry)
+	}
+	return logs
+}
