@@ -93,8 +93,9 @@ func TestHelpFlagWorksAfterPositionalArgument(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{"kv put --help": "--ttl", "lock job -h": "--wait", "remove n1 --help": "--at"} {
 		out, err := runApp(t, nil, strings.Fields(args)...)
-		if err != nil {
-			t.Errorf("%s: %v", args, err)
+		// After an operand, the flag could be a script's data, so the command must not succeed.
+		if wantErr := args != "kv put --help"; (err != nil) != wantErr {
+			t.Errorf("%s: error = %v, want error: %t", args, err, wantErr)
 		}
 		if !strings.Contains(out, want) {
 			t.Errorf("%s: output = %q, want help that mentions %s", args, out, want)
