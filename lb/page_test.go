@@ -33,7 +33,7 @@ func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 	wantNotContains(t, "Content-Security-Policy", policy, "unsafe", "http")
 
 	total := len(page.body)
-	link := regexp.MustCompile(`(?:src=|href=|from )"(?:\./)?([^"]+)"`)
+	link := regexp.MustCompile(`(?:src="|href="|from "\./)([^"]+)"`)
 	files := link.FindAllStringSubmatch(page.body, -1)
 	seen := make(map[string]bool)
 	for i := 0; i < len(files); i++ {

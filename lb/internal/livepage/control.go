@@ -98,7 +98,8 @@ func (p *Page) runCommands(ctx *fasthttp.RequestCtx, name string, commands []str
 	defer cancel()
 
 	for _, command := range commands {
-		status, body, err := p.control.request(commandCtx, http.MethodPost, "/processes/"+url.PathEscape(name)+"/"+command)
+		target := "http://launcher/processes/" + url.PathEscape(name) + "/" + command
+		status, body, err := p.control.request(commandCtx, http.MethodPost, target)
 		if err != nil {
 			p.reportNoLauncher(ctx, err)
 			return

@@ -86,7 +86,7 @@ func (p *Page) pollLauncher(ctx context.Context) (*launcherStatus, error) {
 
 // status fetches the launcher's status.
 func (c Control) status(ctx context.Context) (*launcherStatus, error) {
-	code, body, err := c.request(ctx, http.MethodGet, "/page")
+	code, body, err := c.request(ctx, http.MethodGet, "http://launcher/page")
 	if err != nil {
 		return nil, err
 	}
@@ -102,13 +102,13 @@ func (c Control) status(ctx context.Context) (*launcherStatus, error) {
 }
 
 // request sends a request to the launcher's control socket and returns the response status and body.
-func (c Control) request(ctx context.Context, method, path string) (int, []byte, error) {
+func (c Control) request(ctx context.Context, method, target string) (int, []byte, error) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
 	}
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
 
-	req, err := http.NewRequestWithContext(ctx, method, "http://launcher"+path, nil)
+	req, err := http.NewRequestWithContext(ctx, method, target, nil)
 	if err != nil {
 		return 0, nil, err
 	}
