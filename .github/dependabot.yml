@@ -31,6 +31,20 @@ updates:
     commit-message:
       prefix: deps
 
+  - package-ecosystem: npm
+    directory: /examples/typescript
+    schedule:
+      interval: monthly
+    ignore:
+      # These types must match the oldest Node.js that the example supports.
+      - dependency-name: "@types/node"
+        update-types: [version-update:semver-major]
+    groups:
+      npm:
+        patterns: ["*"]
+    commit-message:
+      prefix: deps
+
   - package-ecosystem: github-actions
     directory: /
     schedule:

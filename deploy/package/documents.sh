@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# documents.sh DIRECTORY copies the package's documentation into DIRECTORY: the README, the
-# monitoring and keepalived files, and every file that they link to, directly or through other pages.
+# documents.sh DIRECTORY copies the package's documentation into DIRECTORY: the README, the OpenAPI
+# description, the monitoring and keepalived files, and every file that they link to, directly or through other pages.
 # Each file keeps its path in the repository, so that the links between them still work.
 set -euo pipefail
 mkdir -p "$1"
@@ -27,6 +27,6 @@ copy() {
 	done
 }
 
-for path in README.md deploy/{prometheus.yml,alerts.yml,dashboard.json,keepalived.conf}; do
+for path in README.md docs/reference/openapi.yaml deploy/{prometheus.yml,alerts.yml,dashboard.json,keepalived.conf}; do
 	copy "$path"
 done

@@ -41,6 +41,23 @@ func TestOSPackageIncludesLicencesOfAllDependencies(t *testing.T) {
 	}
 }
 
+func TestOSPackageIncludesOpenAPIDescription(t *testing.T) {
+	t.Parallel()
+	const path = "docs/reference/openapi.yaml"
+	dir := t.TempDir()
+	if out, err := exec.Command("../../deploy/package/documents.sh", dir).CombinedOutput(); err != nil {
+		t.Fatalf("documents.sh: %v\n%s", err, out)
+	}
+
+	text, err := os.ReadFile(filepath.Join(dir, path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(text) != readRepoFile(t, path) {
+		t.Errorf("the package's copy of %s differs from the repository's", path)
+	}
+}
+
 func TestOSPackageUpgradeLeavesRunningServicesAlone(t *testing.T) {
 	t.Parallel()
 	type entry struct {

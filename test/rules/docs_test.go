@@ -55,7 +55,7 @@ func indexRepo(t *testing.T) *repoIndex {
 		if err != nil {
 			return err
 		}
-		if entry.IsDir() && slices.Contains([]string{".git", "bin", "dist", "results"}, entry.Name()) {
+		if entry.IsDir() && slices.Contains([]string{".git", "bin", "dist", "node_modules", "results"}, entry.Name()) {
 			return fs.SkipDir
 		}
 
@@ -75,7 +75,7 @@ func indexRepo(t *testing.T) *repoIndex {
 		case ".go":
 			r.goFiles += "/" + file + "\n"
 			r.addCode(text)
-		case ".yml", ".yaml", ".cfg", ".conf", ".service", ".sh", ".js", ".py":
+		case ".yml", ".yaml", ".cfg", ".conf", ".service", ".sh", ".js", ".ts", ".py":
 			r.addWords(string(text))
 		}
 		return err

@@ -22,6 +22,8 @@ func eachFile(t *testing.T, visit func(file string, text []byte)) {
 			return err
 		case entry.IsDir() && (slices.Contains(generated, file) || strings.HasSuffix(file, "testdata/fuzz")):
 			return fs.SkipDir
+		case entry.IsDir() && strings.HasPrefix(file, "examples/") && slices.Contains([]string{"dist", "node_modules"}, entry.Name()):
+			return fs.SkipDir
 		case entry.IsDir() || file == ".git" || file == "LICENSE": // .git is a file in a worktree
 			return nil
 		}

@@ -108,6 +108,8 @@ var importRules = []importRule{
 		"subcommands reach the running dengine-up only through its socket"},
 	{"cmd", []string{"github.com/hanwen/go-fuse"},
 		"FUSE is only for power failure tests"},
+	{"cmd", []string{"github.com/getkin/kin-openapi"},
+		"the OpenAPI validator is only for tests"},
 	{"cmd/dengine-node", []string{module + "lb", module + "launcher", module + "cmd", module + "test", module + "bench"},
 		"each binary must link only its own component"},
 	{"cmd/dengine-lb", []string{

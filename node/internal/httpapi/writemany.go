@@ -58,8 +58,8 @@ func (item *batchItem) setOutcome(result engine.Result, err error) {
 // serveWriteMany serves POST /kv/batch, which executes independent writes. Every write has its own
 // idempotency key, so a client or proxy can safely resend the batch or any part of it.
 func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
-	if len(r.query.value(protocol.ArgFailFast)) > 0 {
-		return a.Reject(badInput(protocol.ArgFailFast, "it does not take a value"))
+	if _, err := r.query.flag(protocol.ArgFailFast); err != nil {
+		return a.Reject(err)
 	}
 	id, err := r.dedupID()
 	if err != nil {
