@@ -68,7 +68,7 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 		start(name)
 	}
 	waitForOutput("d-0", "members", "run restore on d-0")
-	waitForOutput("d-1", "doctor", "Check that the data")
+	waitForOutput("d-1", "doctor", "disks are mounted")
 	h.run("d-0", "! dengine-node backup --out backup && ! dengine-node backup --stale --out backup")
 	h.run("d-0", "dengine-node restore <backup")
 	waitForOutput("other", "kv get colour", "blue")

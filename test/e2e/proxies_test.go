@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -197,6 +198,10 @@ func TestSampleConfigsProduceWorkingCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		harness.StartProcess(t, dir, filepath.Join(harness.Programs(t), "dengine-node"), []string{"--config", file})
+	}
+	create := exec.CommandContext(t.Context(), filepath.Join(harness.Programs(t), "dengine-node"), "init", "--at", filepath.Join(dir, "tutorial-data/n1"))
+	if out, err := create.CombinedOutput(); err != nil {
+		t.Fatalf("init: %v: %s", err, out)
 	}
 
 	harness.Eventually(t, "one primary and two replicas", func() error {

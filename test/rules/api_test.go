@@ -125,7 +125,7 @@ func codesAndPaths(files []*ast.File) (codes, paths map[string]bool) {
 	walk(func(n ast.Node) {
 		switch n := n.(type) {
 		case *ast.BasicLit:
-			if s := stringValue(n); pathRE.MatchString(s) && !strings.HasPrefix(s, "/proc/") {
+			if s := stringValue(n); pathRE.MatchString(s) && !strings.HasPrefix(s, "/proc/") && !strings.HasPrefix(s, "/dev/") {
 				paths[s] = true
 			} else if m := errorJSONRE.FindStringSubmatch(s); m != nil {
 				codes[m[1]] = true
