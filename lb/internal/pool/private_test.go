@@ -1,0 +1,44 @@
+package pool
+
+import (
+	"errors"
+	"net"
+	"testing"
+	"time"
+)
+
+func TestPrivateConnectionIsClosedBeforeItsSlotIsReused(t *testing.T) {
+	t.Parallel()
+	for name, waitsFirst := range map[string]bool{"while it is idle": false, "when it is returned": true} {
+		p := newTestPool(idleBackend(t), testLimits(1))
+		t.Cleanup(p.Close)
+		private := mustGet(t, p)
+		private.Owner = "another client"
+
+		if !waitsFirst {
+			p.Put(private)
+		}
+		var next *Conn
+		done := make(chan error)
+		go func() {
+			var err error
+			next, err = p.Get(t.Context(), Want{}, time.Now().Add(time.Minute))
+			done <- err
+		}()
+		if waitsFirst {
+			p.awaitWaiters(t, 1)
+			p.Put(private)
+		}
+		if err := <-done; err != nil {
+			t.Fatalf("%s: Get: %v", name, err)
+		}
+
+		if _, err := private.Write([]byte("x")); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("%s: writing to the private connection returned %v, want it to be closed", name, err)
+		}
+		if got := p.Size(); got != 1 {
+			t.Errorf("%s: %d connections are open, want 1", name, got)
+		}
+		p.Drop(next)
+	}
+}
