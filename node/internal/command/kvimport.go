@@ -37,7 +37,7 @@ func importKeys(c *cli.Context, db *client.Client, out io.Writer, path string) e
 	}
 
 	im := importer{db: db, overwrite: c.Bool("overwrite")}
-	return writeInBatches(c, out, items, im.write, im.summary)
+	return writeInBatches(c, out, items, im.write, &im.written, im.summary)
 }
 
 // readItems reads and verifies a whole backup, then returns an iterator over its keys under prefix.

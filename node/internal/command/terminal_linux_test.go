@@ -24,7 +24,7 @@ func TestProgressIsOnlyShownOnTerminal(t *testing.T) {
 		c := cli.NewContext(&cli.App{ErrWriter: stderr}, nil, nil)
 		items := func(yield func(client.Item, error) bool) { yield(client.Item{}, nil) }
 		write := func(context.Context, []client.Item) error { return nil }
-		checkError(t, "writeInBatches", writeInBatches(c, io.Discard, items, write, func() string { return "working" }), "")
+		checkError(t, "writeInBatches", writeInBatches(c, io.Discard, items, write, new(int), func() string { return "working" }), "")
 	}
 
 	var log strings.Builder
