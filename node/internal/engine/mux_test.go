@@ -256,7 +256,7 @@ func TestMultiplexedConnectionDeclinesLargeOrSlowReads(t *testing.T) {
 		"GET /kv HTTP/1.1":                                           protocol.StatusDeclined,
 		"HEAD /kv/short HTTP/1.1":                                    protocol.StatusDeclined,
 		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusDeclined,
-		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusDeclined,
+		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": 400,
 	} {
 		if _, err := conn.Write(frame(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
 			t.Fatal(err)
