@@ -163,6 +163,13 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 		}
 		return formatChanges(items), nil
 
+	case "count-zeros":
+		got, err := d.db.Get(ctx, key)
+		for listed, listErr := range d.db.List(ctx, key) {
+			return fmt.Sprint(strings.Count(got.Value, "\x00"), strings.Count(listed.Value, "\x00")), errors.Join(err, listErr)
+		}
+		return "absent", err
+
 	case "add":
 		sum, err := d.db.AddWithTTL(ctx, key, parseInt(value), parseSeconds(extra))
 		return fmt.Sprint(sum), err

@@ -34,6 +34,9 @@ func batchingClient(t *testing.T, timeout time.Duration, f roundTripFunc) (*clie
 // serveAfter executes a get of key "a", a put or a batch of them after a delay and a round trip.
 func serveAfter(r *http.Request, delay time.Duration) (*http.Response, error) {
 	body := `{"items":[{"key":"a","value":"ok","etag":"7"}]}`
+	if r.URL.Query().Has("raw") {
+		body = "ok"
+	}
 	if r.URL.Path == "/kv/batch" {
 		var batch struct{ Writes []struct{} }
 		text, _ := io.ReadAll(r.Body)

@@ -122,8 +122,9 @@ func TestSlowDownloadContinuesUntilTimeout(t *testing.T) {
 	for timeout, want := range map[time.Duration]error{time.Hour: nil, time.Minute: client.ErrUnavailable} {
 		inVirtualTime(t, func(t *testing.T) {
 			db := fakeClient(t, timeout, func(r *http.Request) (*http.Response, error) {
-				body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","etag":"1"}]}`)}
-				return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
+				resp, err := respond(http.StatusOK, "")
+				resp.Body = io.NopCloser(slowReader{r.Context(), strings.NewReader(strings.Repeat("x", 30))})
+				return resp, err
 			})
 
 			start := time.Now()
@@ -302,12 +303,12 @@ func TestClientStaysOnServerAfterLongPollTimesOut(t *testing.T) {
 			if r.URL.Query().Has("wait") {
 				return hangForever(r)
 			}
-			return respond(http.StatusOK, `{"items":[{"key":"a","etag":"1"}]}`)
+			return respond(http.StatusOK, "unchanged")
 		})
 
 		for range 2 {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-			if _, err := db.Wait(ctx, "a", 1); !errors.Is(err, context.DeadlineExceeded) {
+			if _, err := db.Wait(ctx, "a", 7); !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("Wait on an unchanged key returned %v, want context.DeadlineExceeded", err)
 			}
 			cancel()

@@ -189,7 +189,7 @@ func (c *Client) writeInOrder(ctx context.Context, keys []keySpan, send func(req
 func (op Op) isPlain() bool {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/-_.:@"
 	p := "/kv/" + op.key
-	return (op.value != "" || op.name == "delete") && len(p) <= 1024 && strings.Trim(p, safe) == "" && path.Clean(p) == p
+	return (op.value != "" || op.name == "delete") && len(p) <= maxPathBytes && strings.Trim(p, safe) == "" && path.Clean(p) == p
 }
 
 // writePlain sends op as a PUT or DELETE, which is cheaper than a transaction for both client and

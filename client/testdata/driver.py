@@ -128,6 +128,8 @@ def run(verb, key="", value="", extra=""):
 
     if verb == "list":
         return format_items(db.list(key))
+    if verb == "count-zeros":
+        return f"{db.get(key).value.count(0)} {next(db.list(key)).value.count(0)}"
     if verb == "add":
         return str(db.add(key, int(value), ttl=float(extra or 0)))
     if verb == "delete-prefix":

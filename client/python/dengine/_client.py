@@ -70,7 +70,7 @@ class Client:
 
     def get(self, key: Data) -> Item | None:
         """Returns the item for a key, or None if the key does not exist."""
-        return self.get_many([key]).get(to_key(key))
+        return self._cluster.get(to_key(key), Limits(), self._consistency)
 
     def get_many(self, keys: Iterable[Data]) -> dict[str, Item]:
         """Reads up to 1,000 keys from a consistent snapshot. Keys that do not exist are omitted from the dict."""
@@ -180,7 +180,7 @@ class Client:
         try:
             if is_short or self._poll_unfinished:
                 read_limits = Limits(deadline=limits.stop.deadline) if is_short else limits
-                item = self._cluster.read([name], read_limits).get(name)
+                item = self._cluster.get(name, read_limits)
                 if (item.etag if item else 0) != etag:
                     return item
 
