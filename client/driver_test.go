@@ -154,15 +154,12 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 		time.AfterFunc(parseSeconds(key), d.stopWatch)
 
 	case "list":
-		var items []client.Change
-		for it, err := range d.db.List(ctx, key) {
-			if err != nil {
-				return "", err
-			}
-			items = append(items, client.Change{Item: it})
-		}
-		return formatChanges(items), nil
-
+		return formatList(d.db.List(ctx, key))
+	case "scan":
+		return formatList(d.db.Scan(ctx, parseRange(key, value)))
+	case "count":
+		n, err := d.db.Count(ctx, parseRange(key, value))
+		return fmt.Sprint(n), err
 	case "count-zeros":
 		got, err := d.db.Get(ctx, key)
 		for listed, listErr := range d.db.List(ctx, key) {
@@ -329,6 +326,26 @@ func sortedChanges(items map[string]client.Item) (list []client.Change) {
 		list = append(list, client.Change{Item: items[key]})
 	}
 	return list
+}
+
+// parseRange parses a range's bounds, given as a query string, and a list of its options.
+func parseRange(bounds, options string) client.Range {
+	query, _ := url.ParseQuery(bounds)
+	return client.Range{
+		Prefix: query.Get("prefix"), Start: query.Get("start"), End: query.Get("end"),
+		Reverse: strings.Contains(options, "reverse"), KeysOnly: strings.Contains(options, "keys_only"),
+	}
+}
+
+func formatList(list iter.Seq2[client.Item, error]) (string, error) {
+	var items []client.Change
+	for it, err := range list {
+		if err != nil {
+			return "", err
+		}
+		items = append(items, client.Change{Item: it})
+	}
+	return formatChanges(items), nil
 }
 
 func parseInt(text string) int64 {

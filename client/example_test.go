@@ -66,6 +66,25 @@ func ExampleClient_List() {
 	}
 }
 
+// This prints the keys of January's orders, newest first.
+func ExampleClient_Scan() {
+	january := client.Range{Start: "orders/2027-01", End: "orders/2027-02", Reverse: true, KeysOnly: true}
+	for item, err := range db.Scan(context.Background(), january) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(item.Key)
+	}
+}
+
+func ExampleClient_Count() {
+	n, err := db.Count(context.Background(), client.Range{Prefix: "sessions/"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(n, "sessions")
+}
+
 // The counter is incremented only once, even if the client has to retry the request.
 func ExampleClient_Add() {
 	visits, err := db.Add(context.Background(), "visits", 1)

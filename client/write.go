@@ -103,7 +103,7 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 // [Client.Do] for possible errors.
 //
 // The prefix must not be empty; see [Client.DeleteAll]. If more than 10,000 keys match, DeletePrefix
-// fails and removes nothing; use [Client.List] and delete the keys in pages instead.
+// fails and removes nothing; use [Client.Scan] and delete the keys in pages instead.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
 	result, err := c.doOne(ctx, DeletePrefix(prefix))
 	return result.Deleted, err

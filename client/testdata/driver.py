@@ -1,5 +1,6 @@
 """Runs scenario commands against the Python client. goDriver in driver_test.go is its Go counterpart."""
 
+import asyncio
 import concurrent.futures
 import contextlib
 import datetime
@@ -14,9 +15,10 @@ import threading
 import time
 import warnings
 from typing import Any, cast
-from urllib.parse import quote_plus, unquote_plus
+from urllib.parse import parse_qsl, quote_plus, unquote_plus
 
 import dengine
+import dengine.aio
 
 # Warnings are errors here, but some scenarios deliberately fork while the client's threads are running.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
@@ -35,6 +37,15 @@ def escape(text):
 
 def format_items(items):
     return " ".join(f"{escape(it.key)}={escape(it.value)}" if it.etag else "-" + escape(it.key) for it in items)
+
+
+def parse_range(bounds: str, options: str = "") -> dict[str, Any]:
+    """Converts a range's bounds, given as a query string, and a list of its options to keyword arguments."""
+    return {**dict(parse_qsl(bounds, errors="surrogateescape")), **{name: True for name in options.split(",") if name}}
+
+
+async def list_with_asyncio(**arguments: Any) -> list[dengine.Item]:
+    return [item async for item in dengine.aio.Client(url).list(**arguments)]
 
 
 def concurrently(fn):
@@ -128,6 +139,14 @@ def run(verb, key="", value="", extra=""):
 
     if verb == "list":
         return format_items(db.list(key))
+    if verb == "scan":
+        return format_items(db.list(**parse_range(key, value)))
+    if verb == "aio-scan":
+        return format_items(asyncio.run(list_with_asyncio(**parse_range(key, value))))
+    if verb == "count":
+        return str(db.count(**parse_range(key)))
+    if verb == "aio-count":
+        return str(asyncio.run(dengine.aio.Client(url).count(**parse_range(key))))
     if verb == "count-zeros":
         return f"{db.get(key).value.count(0)} {next(db.list(key)).value.count(0)}"
     if verb == "add":

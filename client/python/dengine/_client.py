@@ -17,7 +17,7 @@ from ._errors import Unavailable
 from ._lease import Lease
 from ._lock import Lock, Registration
 from ._stop import Stop, Stopped
-from ._values import Data, Duration, Item, to_bytes, to_int, to_item, to_key, to_seconds, to_timeout
+from ._values import Data, Duration, Item, encode_range, to_bytes, to_int, to_item, to_key, to_seconds, to_timeout
 from ._watch import Watch
 from ._writes import transact
 
@@ -44,10 +44,10 @@ class Client:
         long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
         because the cluster only remembers them for 10.
 
-        consistency applies to get, get_many and list, regardless of the cluster's default. A linearizable
-        read sees every write that was acknowledged before it started. An eventual read is cheaper but may
-        miss recent writes, so do not use it for data protected by a lock. Locks, registrations, watches and
-        wait are always linearizable.
+        consistency applies to get, get_many, list and count, regardless of the cluster's default. A
+        linearizable read sees every write that was acknowledged before it started. An eventual read is cheaper
+        but may miss recent writes, so do not use it for data protected by a lock. Locks, registrations,
+        watches and wait are always linearizable.
         """
         url = url or os.environ.get("DENGINE_URL") or "127.0.0.1:8080"
         token = token or os.environ.get("DENGINE_TOKEN", "")
@@ -142,22 +142,35 @@ class Client:
         """
         return transact(self._cluster, writes, checks)
 
-    def list(self, prefix: Data = "") -> Iterator[Item]:
-        """Yields all keys with the given prefix, in byte order.
+    def list(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None,
+             reverse: bool = False, keys_only: bool = False) -> Iterator[Item]:
+        """Yields the keys with the given prefix, in byte order, or in descending order if reverse is true.
+
+        start is the lowest key and end is the key to stop before, even in reverse. Both must start with the
+        prefix. If keys_only is true, the values are not downloaded, and each item's value is empty. Nodes of
+        version 0.1.0 reject end, reverse and keys_only with the code "bad_request".
 
         Keys are fetched in pages of up to 1,000. Each page is a consistent snapshot, and the timeout
         applies to each page separately.
         """
-        query: dict[str, Data] = {"prefix": to_bytes(prefix, "prefix")}
+        query = encode_range(prefix, start, end, reverse, keys_only)
         while query:
             items, query = self._read_page(query)
             yield from items
 
-    def _read_page(self, query: dict[str, Data]) -> tuple[builtins.list[Item], dict[str, Data]]:
+    def count(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None) -> int:
+        """Returns the number of keys that list() would yield, from a consistent snapshot and without reading them.
+
+        Nodes of version 0.1.0 reject it with the code "bad_request".
+        """
+        path = f"/kv?count&consistency={self._consistency}&{encode_range(prefix, start, end)}"
+        return int(self._cluster.send_json(path, "count", Limits())["count"])
+
+    def _read_page(self, query: str) -> tuple[builtins.list[Item], str]:
         """Returns a page of keys and the query for the next page, which is empty after the last one."""
-        path = f"/kv?limit=1000&consistency={self._consistency}&{urlencode(query)}"
+        path = f"/kv?limit=1000&consistency={self._consistency}&{query}"
         page = self._cluster.send_json(path, "items", Limits())
-        next_query = {"cursor": page["cursor"]} if "cursor" in page else {}
+        next_query = urlencode({"cursor": page["cursor"]}) if "cursor" in page else ""
         return [to_item(fields) for fields in page["items"]], next_query
 
     def wait(self, key: Data, etag: int = 0, timeout: Duration | None = None) -> Item | None:

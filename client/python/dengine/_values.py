@@ -7,6 +7,7 @@ import datetime
 import json
 import math
 from typing import Any, Iterable, Mapping, NamedTuple, Sequence, Union
+from urllib.parse import urlencode
 
 Data = Union[str, bytes, bytearray, memoryview]
 Duration = Union[float, datetime.timedelta]
@@ -117,6 +118,18 @@ def encode_check(check: Mapping[str, Any]) -> dict[str, Any]:
 
 def encode_txn(writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     return {"if": [encode_check(c) for c in checks], "then": [encode_op(w) for w in writes]}
+
+
+def encode_range(prefix: Data, start: Data | None, end: Data | None, reverse: bool = False, keys_only: bool = False) -> str:
+    """Returns the query parameters of GET /kv that select a range."""
+    bounds = {"prefix": to_bytes(prefix, "prefix")}
+    if start is not None:
+        bounds["start"] = to_bytes(start, "start")
+    if end is not None:
+        bounds["end"] = to_bytes(end, "end")
+        if not bounds["end"]:  # the server would take it to mean no bound
+            raise ValueError("end is empty, which no key sorts before; use None for no upper bound")
+    return urlencode(bounds) + ("&reverse" if reverse else "") + ("&keys_only" if keys_only else "")
 
 
 def to_item(fields: Mapping[str, Any]) -> Item:

@@ -30,7 +30,7 @@ from ._cluster import DEFAULT_TIMEOUT
 from ._errors import Unavailable
 from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
-from ._values import Data, Duration, Item, to_bytes, to_seconds, to_timeout
+from ._values import Data, Duration, Item, encode_range, to_bytes, to_seconds, to_timeout
 
 __all__ = ["Client", "Lock", "Watch"]
 
@@ -104,13 +104,18 @@ class Client:
         writes = tuple(writes)
         return await self._run(lambda: self._db.txn(writes, *checks))
 
-    async def list(self, prefix: Data = "") -> AsyncIterator[Item]:
-        """Yields all keys with the given prefix, in byte order. Use it with async for."""
-        query: dict[str, Data] = {"prefix": to_bytes(prefix, "prefix")}
+    async def list(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None,
+                   reverse: bool = False, keys_only: bool = False) -> AsyncIterator[Item]:
+        """Yields the keys with the given prefix, from start up to but excluding end. Use it with async for."""
+        query = encode_range(prefix, start, end, reverse, keys_only)
         while query:
             items, query = await self._run(functools.partial(self._db._read_page, query))
             for item in items:
                 yield item
+
+    async def count(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None) -> int:
+        """Returns the number of keys that list() would yield, without reading them."""
+        return await self._run(lambda: self._db.count(prefix, start=start, end=end))
 
     async def wait(self, key: Data, etag: int = 0, timeout: Duration | None = None) -> Item | None:
         """Waits until the key's ETag differs from etag, then returns its item, or None if the key is gone."""

@@ -20,6 +20,8 @@ type kvVerb struct {
 	flags                    []string // the verb-specific flags that apply
 }
 
+var listFlags = []string{"start", "end", "reverse", "keys-only", "count", "json", "consistency"}
+
 // kvVerbs is keyed by verb. A verb has a second entry if --prefix takes the place of its operand.
 var kvVerbs = map[string]kvVerb{
 	"get":             {false, 1, 1, []string{"etag", "consistency"}},
@@ -27,8 +29,8 @@ var kvVerbs = map[string]kvVerb{
 	"add":             {true, 1, 2, []string{"ttl", "if-locked"}},
 	"delete":          {true, 1, 1, []string{"if-match", "if-locked"}},
 	"delete --prefix": {true, 0, 0, []string{"prefix", "all"}},
-	"list":            {false, 0, 1, []string{"json", "consistency"}},
-	"list --prefix":   {false, 0, 0, []string{"prefix", "json", "consistency"}},
+	"list":            {false, 0, 1, listFlags},
+	"list --prefix":   {false, 0, 0, append([]string{"prefix"}, listFlags...)},
 	"watch":           {false, 1, 1, nil},
 	"watch --prefix":  {false, 0, 0, []string{"prefix"}},
 	"txn":             {true, 0, 0, nil},
@@ -126,8 +128,8 @@ func newKVArgs(verb string, operands, flags []string) (kvArgs, error) {
 // couldBeOperand reports whether the line would also make sense with option as an operand of verb.
 func (a kvArgs) couldBeOperand(verb string, option settings.Lookalike) bool {
 	switch {
-	case verb == "list" && option.Word == "--json":
-		return false // the usual way to export every key, and no script could mistake its output
+	case verb == "list" && (option.Word == "--json" || option.Word == "--count"):
+		return false // the usual ways to export and count every key, whose output is not a list of keys
 	case verb == "import":
 		return false // without the operand, it fails unless there is a backup on stdin
 	case verb == "add" && option.Position == 0 && len(a.operands) == 1:

@@ -35,6 +35,9 @@ func TestTextIsNotMistakenForOption(t *testing.T) {
 		{"kv list --prefix=", ""},
 		{"kv list --timeout=5s", ""},
 		{"kv list --", ""},
+		{"kv list --reverse", ""},
+		{"kv list --keys-only", ""},
+		{"kv list --start=a", ""},
 		{"lock -h -- echo ran", ""},
 		{"lock --help -- echo ran", ""},
 		{"token -h read:", ""},
@@ -50,6 +53,8 @@ func TestUnambiguousOptionsAreAccepted(t *testing.T) {
 	c := nodetest.Start(t, nil)
 	for _, tt := range []struct{ args, stdin, output string }{
 		{"kv list --json", "", ""},
+		{"kv list --count", "", "0\n"},
+		{"kv --reverse list", "", ""},
 		{"kv put -- a -h", "", ""},
 		{"kv put b -- --ttl=1h", "", ""},
 		{"kv -- put c --", "", ""},

@@ -1,0 +1,77 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/node/internal/kvjson"
+	"github.com/urfave/cli/v2"
+)
+
+// printList prints the keys under prefix that the flags select, or their number.
+func printList(c *cli.Context, db *client.Client, out io.Writer, prefix string) error {
+	r := client.Range{
+		Prefix: prefix, Start: c.String("start"), End: c.String("end"),
+		Reverse: c.Bool("reverse"), KeysOnly: c.Bool("keys-only"),
+	}
+	if c.IsSet("end") && r.End == "" {
+		return errors.New("--end is empty, which no key sorts before; omit it for no upper bound")
+	}
+	if c.Bool("count") {
+		return printCount(c, db, out, r)
+	}
+
+	format := listLine
+	switch {
+	case c.Bool("json"):
+		format = func(item client.Item) string { return jsonLine(item, r.KeysOnly) }
+	case r.KeysOnly:
+		format = func(item client.Item) string { return quoteIfUnsafe(item.Key) + "\n" }
+	}
+
+	for item, err := range db.Scan(c.Context, r) {
+		if err != nil {
+			return err
+		}
+		if _, err := io.WriteString(out, format(item)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func printCount(c *cli.Context, db *client.Client, out io.Writer, r client.Range) error {
+	for _, flag := range []string{"reverse", "keys-only", "json"} {
+		if c.Bool(flag) {
+			return fmt.Errorf("--count prints only a number, so it cannot be combined with --%s", flag)
+		}
+	}
+
+	n, err := db.Count(c.Context, r)
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(out, n)
+	return err
+}
+
+func listLine(item client.Item) string {
+	return quoteIfUnsafe(item.Key) + "\t" + quoteIfUnsafe(item.Value) + "\n"
+}
+
+// jsonLine formats item like a key in a JSON backup. There is no header to say when the list was
+// taken, so it gives the expiry time instead of a TTL.
+func jsonLine(item client.Item, keysOnly bool) string {
+	b := kvjson.AppendField([]byte("{"), "key", []byte(item.Key))
+	if !keysOnly { // an empty value would let kv import erase the real one
+		b = kvjson.AppendField(append(b, ','), "value", []byte(item.Value))
+	}
+	b = fmt.Appendf(b, `,"etag":"\"%d\""`, item.ETag)
+	if !item.Expires.IsZero() {
+		b = fmt.Appendf(b, `,"expires":%q`, item.Expires.UTC().Round(time.Millisecond).Format(time.RFC3339Nano))
+	}
+	return string(b) + "}\n"
+}
