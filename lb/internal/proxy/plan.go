@@ -32,7 +32,7 @@ const maxSmallTxn = 256
 type plan struct {
 	// Set by classify.
 	class    retry.Class
-	api      retry.API
+	endpoint protocol.Endpoint
 	target   upstream.Target
 	pollWait time.Duration // how long a long poll may block; zero for other requests
 
@@ -55,17 +55,17 @@ func (p *plan) isRead() bool { return p.class == retry.Read }
 
 // classify returns the part of the plan that follows from a request's headers.
 func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
-	api := view.MatchAPI(head.Method, head.Target)
+	endpoint := view.MatchEndpoint(head.Method, head.Target)
 	p := plan{
-		class:       settings.ReadPaths.Classify(head.Method, head.Target, api),
-		api:         api,
-		pollWait:    parsePollWait(api, head.Target),
+		class:       settings.ReadPaths.Classify(head.Method, head.Target, endpoint),
+		endpoint:    endpoint,
+		pollWait:    parsePollWait(endpoint, head.Target),
 		timeout:     settings.BackendTimeout,
 		holdTimeout: settings.HoldTimeout,
 	}
 
 	switch {
-	case api != retry.APINone:
+	case endpoint != protocol.EndpointNone:
 		p.target = upstream.NodeAPI
 		p.timeout = p.pollWait + min(settings.BackendTimeout, max(nodeTimeout, settings.HoldTimeout))
 	case view.HasRoutes():
@@ -76,7 +76,7 @@ func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
 
 	// A batch takes no other parameters, so there is no need to parse the query.
 	const failFastBatch = protocol.PathBatch + "?" + protocol.ArgFailFast
-	if api == retry.APIBatch && bytes.HasPrefix(head.Target, []byte(failFastBatch)) {
+	if endpoint == protocol.EndpointBatch && bytes.HasPrefix(head.Target, []byte(failFastBatch)) {
 		p.holdTimeout = min(settings.HoldTimeout, protocol.FailFastHold)
 	}
 	return p
@@ -96,8 +96,8 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 
 	if p.isRead() {
 		plainGet := string(head.Method) == fasthttp.MethodGet && head.Length == http1.Unframed
-		singleGet := p.api == retry.APIGet && p.pollWait == 0 && plainGet
-		smallGetMany := p.api == retry.APIGetMany && !body.isStreamed && body.size <= maxKeyReadBody
+		singleGet := p.endpoint == protocol.EndpointGet && p.pollWait == 0 && plainGet
+		smallGetMany := p.endpoint == protocol.EndpointGetMany && !body.isStreamed && body.size <= maxKeyReadBody
 		p.isKeyRead = singleGet || smallGetMany
 		p.canMux = p.isKeyRead
 		return p
@@ -106,10 +106,11 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 	// There is no point in numbering a streamed body, which cannot be replayed, or a write to another
 	// service, which would ignore the number.
 	isRoute := p.target == upstream.Route
-	p.canNumber = !body.isStreamed && (p.api.IsWrite() || (isRoute && !body.isUpgrade))
-	p.canMux = p.canNumber && p.api == retry.APIWrite && body.size <= httpmsg.MaxSmallRequest
+	p.canNumber = !body.isStreamed && (p.endpoint.IsWrite() || (isRoute && !body.isUpgrade))
+	isSingleWrite := p.endpoint.IsWrite() && p.endpoint != protocol.EndpointBatch
+	p.canMux = p.canNumber && isSingleWrite && body.size <= httpmsg.MaxSmallRequest
 
-	isLargeTxn := body.size > maxSmallTxn && bytes.HasPrefix(head.Target, []byte(protocol.PathTxn))
+	isLargeTxn := body.size > maxSmallTxn && p.endpoint == protocol.EndpointTxn
 	p.needsAck = isRoute || isLargeTxn
 	return p
 }
@@ -123,9 +124,9 @@ func acceptsStaleData(head *http1.Head) bool {
 }
 
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.
-func parsePollWait(api retry.API, target []byte) time.Duration {
+func parsePollWait(endpoint protocol.Endpoint, target []byte) time.Duration {
 	_, query, _ := bytes.Cut(target, []byte("?"))
-	isRead := api == retry.APIGet || api == retry.APIScan
+	isRead := endpoint == protocol.EndpointGet || endpoint == protocol.EndpointList
 	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
 		return 0
 	}

@@ -71,9 +71,9 @@ func (p *readPolicy) takeTurn(view *routing.View) *routing.Backend {
 // pickReader returns an untried backend that could serve the read, or nil if there is none.
 func (p *readPolicy) pickReader(view *routing.View, turn uint64) *routing.Backend {
 	if p.needsStaleReader(view) {
-		return view.ForStaleReads().PickReader(p.req.api, turn, p.triedStale)
+		return view.ForStaleReads().PickReader(p.req.endpoint, turn, p.triedStale)
 	}
-	return view.PickReader(p.req.api, turn, p.tried)
+	return view.PickReader(p.req.endpoint, turn, p.tried)
 }
 
 // needsStaleReader reports whether no node is ready, but the read does not need one that is.

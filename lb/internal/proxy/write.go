@@ -3,6 +3,7 @@ package proxy
 import (
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/traffic"
@@ -86,7 +87,7 @@ func (p *writePolicy) pick(view *routing.View) *routing.Backend {
 	couldExecuteTwice := p.inDoubt && !p.picked.useNumber
 	// A newly elected leader queues API writes until it is ready for them. Other writes have to be
 	// held here until it reports that it is accepting writes.
-	tooEarly := view.LeaderPending && !p.req.api.IsWrite()
+	tooEarly := view.LeaderPending && !p.req.endpoint.IsWrite()
 	if couldExecuteTwice || tooEarly {
 		return nil
 	}
@@ -173,7 +174,7 @@ func (p *writePolicy) next(result upstream.Result) retry.Verdict {
 	s.HasSeq = number != 0
 	s.InDoubtBefore = p.inDoubt
 	s.DeclinedBefore = p.declined
-	if p.req.api == retry.APIBatch && result.Outcome != "" {
+	if p.req.endpoint == protocol.EndpointBatch && result.Outcome != "" {
 		// A batch's response is not stored under its number, so a write that this attempt rejected may
 		// still have been applied by an earlier one.
 		s.Attempt.Decided = false

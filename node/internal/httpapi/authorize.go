@@ -42,7 +42,7 @@ func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 
 	r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
 	switch {
-	case err != nil || !r.route.keyInPath:
+	case err != nil || !r.endpoint.HasKeyInPath():
 		return err
 	case r.route.class == classWrite:
 		return r.token.Check(access.Write, r.key)
