@@ -226,6 +226,10 @@ def run(verb, key="", value="", extra=""):
             db.put(key, value)
         finally:
             time.time = clock
+    elif verb == "is-lost-after-suspend":  # time.monotonic doesn't advance during a suspend
+        clock = time.clock_gettime
+        time.clock_gettime = lambda name: clock(name) + float(key)
+        return str(lock.lost)
     elif verb == "release-after-fork":
         child = os.fork()
         if child == 0:

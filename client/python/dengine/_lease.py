@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import sys
 import time
 from typing import Any, Mapping
 
@@ -28,6 +29,15 @@ _YIELD_BACKOFF = 0.004  # the initial delay before it checks on them
 _MAX_STREAK = 1.0  # how long a client may keep reacquiring a lock without going through its queue
 
 
+def _uptime() -> float:
+    """Like time.monotonic, but keeps running while the machine is suspended, as the key's TTL does."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
+
+
 class Lease:
     """A key with a TTL that this client writes, renews and deletes.
 
@@ -46,7 +56,7 @@ class Lease:
         self._cluster = cluster
         self._value = to_bytes(value, "value")
         self._in_doubt = False  # a later put may have changed the ETag
-        self._renewed_at = 0.0  # when the last acknowledged put or renewal was first sent
+        self._renewed_at = 0.0  # the _uptime when the last acknowledged put or renewal was first sent
         self._ticket = 0  # the first ETag that acquire saw on the key, which is its place in the queue
         self._claim = 0.0  # how long acquire needs to write the key; zero until it has lost a race
         self._streak_start = 0.0  # when the streak that this lock is part of began
@@ -60,7 +70,7 @@ class Lease:
 
     def time_until(self, fraction: float) -> float:
         """Returns the number of seconds until the given fraction of the TTL has elapsed."""
-        return self._renewed_at + self.ttl * fraction - time.monotonic()
+        return self._renewed_at + self.ttl * fraction - _uptime()
 
     def cleanup_deadline(self) -> float:
         """Returns the deadline for deleting the key, starting from now."""
@@ -106,7 +116,7 @@ class Lease:
         # Renewals and releases must not depend on closing, which a full deduplication table can prevent.
         close_abandoned(self._cluster, to_bytes(self.key), self._limits(deadline))
 
-        sent = time.monotonic()
+        sent = _uptime()
         was_in_doubt = self._in_doubt
         self._in_doubt = True
 
@@ -248,7 +258,7 @@ class Lease:
 
     def _touch(self, deadline: float, stop: Stop) -> float:
         """Resets the TTL if the key still has our ETag. Returns the earliest time at which the new TTL can have started."""
-        sent = time.monotonic()
+        sent = _uptime()
         self._write({"touch": self.key, "ttl": self.ttl}, self.etag, deadline, stop)
         return sent
 

@@ -97,7 +97,7 @@ func TestInterruptedRestoreDoesNotTakeNextCommandsFile(t *testing.T) {
 	_ = restoreViaNode(ctx, admin.NewClient(holder.Listener.Addr().String(), nil), n.dir, src, false, io.Discard, io.Discard)
 
 	second, file := startStalledRestore(t, n.dir)
-	defer second.Wait()
+	defer func() { _ = second.Wait() }()
 	defer second.Process.Kill()
 	if err := os.WriteFile(file, []byte(`{"key":"a","value":"1"}`), 0o600); err != nil {
 		t.Fatal(err)
