@@ -7,6 +7,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -19,7 +20,7 @@ import (
 // An Object decodes a JSON object one field at a time. It is stricter than encoding/json in that
 // field names must match exactly and duplicates are rejected, so two parsers cannot interpret the
 // same request differently. It is also faster, since it only falls back to encoding/json for
-// escaped strings and error messages.
+// error messages.
 type Object struct {
 	data   []byte
 	rest   []byte // unread portion of data
@@ -152,22 +153,15 @@ func (o *Object) text(name string) ([]byte, error) {
 		return rest[1:end:end], nil
 	}
 
-	var text string
-	dec := json.NewDecoder(bytes.NewReader(rest))
-	if dec.Decode(&text) != nil {
+	text, size, err := unescape(o.rest)
+	if errors.Is(err, errSurrogate) {
+		return nil, fmt.Errorf("%s: %w: %w", name, validate.ErrBadInput, err)
+	}
+	if err != nil {
 		return nil, o.unexpected(name, "a string")
 	}
-	encoded := rest[:dec.InputOffset()]
-	o.rest = rest[len(encoded):]
-
-	// The decoder replaces an unpaired surrogate with U+FFFD, so treat that character as an error
-	// unless it was in the input.
-	if strings.ContainsRune(text, utf8.RuneError) &&
-		!bytes.ContainsRune(encoded, utf8.RuneError) &&
-		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
-		return nil, fmt.Errorf("%s: %w: unpaired surrogate (RFC 8259, 8.2)", name, validate.ErrBadInput)
-	}
-	return []byte(text), nil
+	o.rest = o.rest[size:]
+	return text, nil
 }
 
 // Values consumes an array of strings, decoding each one like Value and passing it to add.
