@@ -61,6 +61,7 @@ type Server struct {
 	limits      atomic.Pointer[Limits] // current limits; config.Limits holds the initial ones
 	memory      connlimit.Shares       // per-client usage of Limits.MemoryBytes
 	resumeSlots chan struct{}          // semaphore; see maxResuming
+	blocked     atomic.Int64           // requests in Exchange.Block
 	log         *zap.Logger
 
 	rawListener deadlineListener

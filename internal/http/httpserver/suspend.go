@@ -12,6 +12,33 @@ import (
 // thousands of them, and each would hold a read buffer while waiting for a lock.
 const maxResuming = 64
 
+// maxBlocked limits how many requests can be in Block, as does an eighth of Limits.Conns.
+const maxBlocked = 1024
+
+// Block is like Suspend but calls wait before it returns, so the handler carries on and the request
+// is not parsed again. That takes much less CPU time but more memory. If too many requests are
+// blocked already, Block returns false without calling wait.
+func (x *Exchange) Block(wait func(context.Context)) bool {
+	s, c := x.server, x.conn
+	defer s.blocked.Add(-1)
+	if s.blocked.Add(1) > int64(min(maxBlocked, s.limits.Load().Conns/8)) {
+		return false
+	}
+
+	c.releaseResumeSlot()
+	c.await(wait)
+	x.resumed = true
+	return true
+}
+
+// await calls wait with a context that is cancelled if the client disconnects.
+func (c *Conn) await(wait func(context.Context)) {
+	ctx, cancel := c.CancelOnDisconnect(context.Background())
+	defer cancel()
+	wait(ctx)
+	c.reads++ // change Arrival so that the request isn't served stale state from before the wait
+}
+
 // Suspend parks a request, freeing the 32 KiB that a running handler ties up in its stack and
 // fasthttp's read buffer. The handler must return immediately, and its response is discarded. The
 // server then calls wait in a new goroutine, with a context that is cancelled if the client
@@ -37,20 +64,17 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 	})
 }
 
-// IsResumed reports whether the request was previously suspended.
+// IsResumed reports whether the request was previously suspended or blocked.
 func (x *Exchange) IsResumed() bool { return x.resumed }
 
 // resume calls wait for a suspended request and then hands the connection back to fasthttp.
 func (c *Conn) resume(wait func(context.Context)) {
-	ctx, cancel := c.CancelOnDisconnect(context.Background())
-	wait(ctx)
-	cancel()
+	c.await(wait)
 
 	c.exchange.finish()
 	c.exchange.resumed = true
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}
-	c.reads++ // change Arrival so that the request isn't served stale state from before the wait
 
 	c.server.resumeSlots <- struct{}{}
 	c.hasResumeSlot = true

@@ -81,3 +81,32 @@ func TestHandlerCanSuspendManyRequestsConcurrently(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyFewRequestsCanBlock(t *testing.T) {
+	t.Parallel()
+	limits := httpserver.DefaultLimits()
+	limits.Conns = 8 // leaves room for one
+	blocked := make(chan struct{})
+	s := startServer(t, limits, func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) {
+			wait := func(ctx context.Context) {
+				close(blocked)
+				<-ctx.Done()
+			}
+			if !x.Block(wait) {
+				respond(x, "no room")
+			}
+		}
+	})
+
+	first, second := s.dial(t), s.dial(t)
+	first.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
+	<-blocked
+	second.send("GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
+	second.wantBodies("no room")
+
+	_, _ = first.Close(), second.Close()
+	if err := s.shutdown(); err != nil {
+		t.Errorf("Shutdown = %v, want nil; the blocked request was not cancelled", err)
+	}
+}

@@ -24,15 +24,17 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 
 	// Ignore parse errors until the node is ready to serve the read. While it is starting, it may
 	// not know its cluster ID yet and could reject a valid position.
-	if since, err := parse(); err == nil {
-		opts.MinIndex = max(opts.MinIndex, since.Index())
-	}
+	since, err := parse()
+	opts.MinIndex = max(opts.MinIndex, since.Index())
 
 	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
-		since, err := parse()
+		if err != nil {
+			since, err = parse()
+		}
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
 		}
+
 		var changes engine.Changes
 		size := a.readFittingPage(scan, func(scan engine.Range) *engine.Page {
 			changes, err = state.Changes(scan, since)

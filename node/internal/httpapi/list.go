@@ -53,13 +53,6 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 		return a.serveChanges(x, r, scan.Range, opts)
 	}
 
-	var shared *sharedList // only set for long polls
-	if r.query.value(protocol.ArgWait) != nil {
-		var release func()
-		shared, release = a.lists.acquire(scan.Range)
-		x.Defer(release)
-	}
-
 	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
 		seen, index := state.Summarize(scan.Range)
 		resp := Response{Status: http.StatusOK, Index: index, listETag: a.listETag(seen.Summary)}
@@ -70,9 +63,11 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 		case scan.count:
 			resp.mediaType = jsonType
 			resp.Body = fmt.Appendf(nil, `{"count":%d}`+"\n", seen.Summary.Count)
-		case shared == nil:
+		case r.query.value(protocol.ArgWait) == nil:
 			resp = build()
 		default:
+			shared, release := a.lists.acquire(scan.Range)
+			x.Defer(release)
 			resp = shared.get(resp.listETag, getConnState(x).poll.start, build)
 		}
 

@@ -32,20 +32,18 @@ type longPoll struct {
 	options         engine.ReadOptions
 	token           *access.Token
 	start, deadline time.Time
+	mustHurry       bool // the poll is for a lock, so its confirmations must not wait for others
 
-	state       engine.Reader
-	roleChanged <-chan struct{} // closed if the role or leader changes after state is confirmed
-	expired     bool            // state was confirmed after the deadline
-	isNext      bool            // the poll has reached the front of its queue
-	err         error           // set if the poll failed
+	confirmation      // its err is also set if the poll fails in another way
+	expired      bool // state was confirmed after the deadline
+	isNext       bool // the poll has reached the front of its queue
 }
 
 // suspended is a placeholder returned for suspended requests. It is never sent to a client.
 var suspended = declinedResponse
 
 // serveLongPoll handles a read with the wait parameter. It responds as soon as there is something
-// new to report. Until then it suspends the request, and is called again each time the result may
-// have changed.
+// new to report. If it has to suspend the request in the meantime, it is called again afterwards.
 //
 // If waiter is not nil, the first change makes the poll join a queue instead of responding. A client
 // that stands by for a long-held lock therefore costs no more than any other long poll.
@@ -67,58 +65,63 @@ func (a *API) serveLongPoll(
 		opts.Level = engine.Linearizable
 		now := time.Now()
 		*poll = longPoll{
-			options:  opts,
-			token:    r.token,
-			start:    now,
-			deadline: now.Add(wait),
+			options:   opts,
+			token:     r.token,
+			start:     now,
+			deadline:  now.Add(wait),
+			mustHurry: waiter != nil,
 		}
-		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) })
+		if resp, ok := a.pause(x, r, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) }); !ok {
+			return resp
+		}
 	}
 
-	if poll.err != nil {
-		return a.Fail(poll.err, false)
-	}
-	resp, seen, unchanged := read(poll.state)
-	ready := !unchanged && (waiter == nil || poll.isNext)
-	if ready || poll.expired {
-		return resp
-	}
-
-	if unchanged {
-		waiter = nil // it joins the queue after the first change
-	}
-	return a.suspend(x, func(ctx context.Context) {
-		poll.err = a.awaitNews(ctx, poll, seen, waiter)
-		if errors.Is(poll.err, consensus.ErrInterrupted) {
-			a.awaitReadIndex(ctx, poll)
+	for poll.err == nil {
+		resp, seen, unchanged := read(poll.state)
+		ready := !unchanged && (waiter == nil || poll.isNext)
+		if ready || poll.expired {
+			return resp
 		}
-	})
+
+		queued := waiter
+		if unchanged {
+			queued = nil // it joins the queue after the first change
+		}
+		resp, ok := a.pause(x, r, func(ctx context.Context) {
+			poll.err = a.awaitNews(ctx, poll, seen, queued)
+			if errors.Is(poll.err, consensus.ErrInterrupted) {
+				a.awaitReadIndex(ctx, poll)
+			}
+		})
+		if !ok {
+			return resp
+		}
+	}
+	return a.Fail(poll.err, false)
 }
 
-// suspend parks the request until wait returns. It rejects the request if the client has too many
-// long polls open.
-func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Response {
+// pause calls wait and reports whether the handler can carry on. If not, it must return resp, because
+// the request has been suspended or the client has too many long polls open.
+func (a *API) pause(x *httpserver.Exchange, r *request, wait func(context.Context)) (resp Response, ok bool) {
 	client := x.Client()
 	limit := a.limits.Conns - a.limits.Conns/8 // reserve some connections for other requests
 	if !a.longPolls.TryAcquire(client, 1, int64(limit)) {
-		return a.Reject(errTooManyLongPolls)
+		return a.Reject(errTooManyLongPolls), false
 	}
-
-	x.Suspend(func(ctx context.Context) {
+	waitAndRelease := func(ctx context.Context) {
 		defer a.longPolls.Release(client, 1)
 		wait(ctx)
-	})
-	return suspended
-}
+	}
 
-// awaitReadIndex waits for the leader to confirm that this node's state is current. A long poll
-// does this when it starts, when it times out and whenever the node's role or leader changes, so
-// that a partitioned node returns an error instead of reporting no changes.
-func (a *API) awaitReadIndex(ctx context.Context, poll *longPoll) {
-	poll.expired = !time.Now().Before(poll.deadline)
-	// Subscribe first, or we could miss a leader change that happens during the confirmation.
-	poll.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
-	poll.state, poll.err = a.node.Reader(ctx, poll.options)
+	switch {
+	case !x.Block(waitAndRelease):
+		x.Suspend(waitAndRelease)
+	case a.security.Tokens.Stale(r.token):
+		x.Suspend(func(context.Context) {}) // resuming authorizes the request again
+	default:
+		return Response{}, true
+	}
+	return suspended, false
 }
 
 // awaitNews blocks until the watched range changes or, if waiter is not nil, until the key is absent

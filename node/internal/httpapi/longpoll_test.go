@@ -182,3 +182,52 @@ func TestKeyExpiresAfterTTL(t *testing.T) {
 		t.Errorf("key expired after %v, want at least 1s", elapsed)
 	}
 }
+
+// The first polls wait in their handlers and the rest are suspended, which must make no difference.
+func TestBlockedAndSuspendedLongPollsBehaveAlike(t *testing.T) {
+	t.Parallel()
+	file, secrets := clustertest.TokensFile(t, "shop read:")
+	c := clustertest.StartSingleWithClient(t, func(c *engine.Config) { c.Tokens = file })
+	limits := c.API.Limits()
+	limits.Conns = 16 // lets two requests block
+	c.API.Server().SetLimits(limits)
+
+	check := func(desc, key string, event func(), status int) {
+		var polls []<-chan harness.Response
+		for range 5 {
+			polls = append(polls, startLongPoll(c, "/kv/"+key+"?wait=25s", "Authorization: Bearer "+secrets[0]))
+		}
+		event()
+		for _, poll := range polls {
+			wantStatus(t, desc, <-poll, status)
+		}
+	}
+
+	check("after a write", "a", func() { c.Write("a", "v") }, 200)
+	check("after revoking the token", "b", func() {
+		if err := os.WriteFile(file, []byte("- - read:public/\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := c.Node.Security().Tokens.Reload(); err != nil {
+			t.Fatal(err)
+		}
+	}, 401)
+}
+
+// With many polls open, they share confirmations. These must be as strict as a poll's own.
+func TestSharedConfirmationsReportFailures(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.ReadTimeout = 2 * time.Second })
+	var polls []<-chan harness.Response
+	for range 40 {
+		polls = append(polls, startLongPoll(c, "/kv/a?wait=25s"))
+	}
+
+	wantError(t, "future index", c.Do("GET", "/kv/b?wait=1ms", "", "Dengine-Min-Index: 1000000"), 503, "behind")
+	wantStatus(t, "timeout", c.Do("GET", "/kv/b?wait=1ms", ""), 404)
+
+	c.Node.Group.Drain()
+	for _, poll := range polls {
+		wantStatus(t, "long poll on a draining node", <-poll, 503)
+	}
+}

@@ -1,0 +1,54 @@
+package cost_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// BenchmarkWatchers measures one change that 300 watchers of a prefix all receive.
+func BenchmarkWatchers(b *testing.B) {
+	const watchers = 300
+	c := harness.Start(b, harness.Options{Programs: *programs})
+	for _, clients := range []int{1, watchers} {
+		b.Run(fmt.Sprint("clients=", clients), func(b *testing.B) {
+			var dbs []*client.Client
+			for range clients {
+				dbs = append(dbs, newClient(b, c))
+			}
+
+			var running sync.WaitGroup
+			defer running.Wait()
+			ctx, cancel := context.WithCancel(b.Context())
+			defer cancel()
+
+			seen := make(chan error, 2*watchers)
+			for i := range watchers {
+				running.Go(func() {
+					for _, err := range dbs[i%clients].Watch(ctx, "config/") {
+						seen <- err
+					}
+				})
+			}
+			waitForAll := func() {
+				for range watchers {
+					if err := <-seen; err != nil {
+						b.Fatal(err)
+					}
+				}
+			}
+
+			waitForAll()
+			measure(b, c, func() {
+				if _, err := dbs[0].Put(ctx, "config/a", "a short value", 0); err != nil {
+					b.Fatal(err)
+				}
+				waitForAll()
+			})
+		})
+	}
+}
