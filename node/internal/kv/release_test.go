@@ -41,7 +41,7 @@ func transcript(t *testing.T) string {
 			e := kv.Entry{Term: 1, Elapsed: i * 1e9, WallTime: 1e15, Commands: g.commands(m, i)}
 			for _, r := range m.Apply(i+1, 1, &e, nil) {
 				statuses[r.Status]++
-				fmt.Fprintln(seen, r.Status, r.Rev, r.Writes, r.Index, r.Found, r.Replayed, []byte(r.Response))
+				fmt.Fprintf(seen, "%d %d %d %d %t %t %d\n", r.Status, r.Rev, r.Writes, r.Index, r.Found, r.Replayed, []byte(r.Response))
 			}
 			fmt.Fprintln(seen, m.DataBytes(), m.Summarize(kv.Range{Key: g.key(0), IsPrefix: true}))
 
