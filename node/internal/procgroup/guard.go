@@ -11,6 +11,9 @@ import (
 	"syscall"
 )
 
+// guardName is the guard's name in the process table, by which an outer lock recognises it.
+const guardName = "dengine-guard"
+
 // Guard is the main function of the process that Start starts. It runs the command that args
 // describes, and returns when the job has ended. It kills the job if its own parent dies.
 func Guard(args []string) error {
@@ -32,6 +35,7 @@ func Guard(args []string) error {
 
 	forwardSignals(os.Getppid())
 	adoptOrphans()
+	setProcessName(guardName)
 
 	// Pin the thread, because Linux delivers Pdeathsig when the thread that started the child exits.
 	runtime.LockOSThread()

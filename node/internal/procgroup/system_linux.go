@@ -20,6 +20,14 @@ func adoptOrphans() {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // if this fails, we only find orphans in the command's group
 }
 
+// setProcessName sets the name that listProcesses reports for this process.
+func setProcessName(name string) {
+	if comm, err := os.OpenFile("/proc/self/comm", os.O_WRONLY, 0); err == nil { // without /proc, nobody can list it either
+		_, _ = comm.WriteString(name)
+		comm.Close()
+	}
+}
+
 // listProcesses reads the process table from /proc, and reports whether that was possible.
 func listProcesses() ([]Process, bool) {
 	// A /proc that belongs to another PID namespace would make us signal the wrong processes.

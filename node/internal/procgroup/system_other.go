@@ -12,3 +12,6 @@ func adoptOrphans() {}
 
 // listProcesses reports that the process table is unavailable.
 func listProcesses() ([]Process, bool) { return nil, false }
+
+// setProcessName does nothing, because only listProcesses needs the name.
+func setProcessName(string) {}

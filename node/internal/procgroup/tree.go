@@ -154,6 +154,9 @@ func (t *tree) list() (procs []Process, listed bool) {
 // signal sends the signals to each process of the job.
 func (t *tree) signal(signals ...syscall.Signal) {
 	procs, _ := t.list() // before any signal, so as to spare what the processes start in order to clean up
+	if signals[0] != syscall.SIGKILL {
+		procs = withoutNestedJobs(procs)
+	}
 	procs = slices.DeleteFunc(procs, func(p Process) bool { return t.pgid != 0 && p.pgid == t.pgid })
 
 	for _, sig := range signals {
@@ -162,6 +165,18 @@ func (t *tree) signal(signals ...syscall.Signal) {
 			_ = syscall.Kill(p.PID, sig) // it may have exited, or belong to another user
 		}
 	}
+}
+
+// withoutNestedJobs removes any guards and their descendants from procs. Their own lock passes a signal
+// on to them, and a second one would interrupt their cleanup.
+func withoutNestedJobs(procs []Process) []Process {
+	for _, guard := range slices.Clone(procs) {
+		if guard.Name == guardName {
+			nested := append(members(slices.Clone(procs), guard.PID, 0), guard)
+			procs = slices.DeleteFunc(procs, func(p Process) bool { return slices.Contains(nested, p) })
+		}
+	}
+	return procs
 }
 
 // signalGroup sends sig to the command's process group, unless that has been found empty.
