@@ -59,6 +59,11 @@ func getSurvivesInterferingProxies(f *fixture) {
 		func(r *http.Response) { r.Header.Del("ETag") },
 		func(r *http.Response) { r.Header.Del("Dengine-Index") },
 		func(r *http.Response) {
+			if r.Request.Method == http.MethodGet && r.StatusCode == http.StatusNotFound { // an error page
+				r.StatusCode, r.Header, r.Body, r.ContentLength = http.StatusFound, http.Header{}, http.NoBody, 0
+			}
+		},
+		func(r *http.Response) {
 			if r.Request.Method == http.MethodGet { // as a firewall does with a path such as /kv/.env
 				r.StatusCode, r.Header, r.Body, r.ContentLength = http.StatusForbidden, http.Header{}, http.NoBody, 0
 			}
@@ -76,6 +81,14 @@ func getSurvivesInterferingProxies(f *fixture) {
 		c.want("get @a", "1")
 		c.want("get @missing", "absent")
 	}
+}
+
+func getSurvivesDroppedQuery(f *fixture) {
+	f.do(f.put("@a", "1"))
+	f.connect(f.proxy(func(r *http.Request, _ string) action {
+		r.URL.RawQuery = ""
+		return forward
+	})).want("get @a", "1")
 }
 
 // In JSON, this value is larger than the limit on a response with several keys.

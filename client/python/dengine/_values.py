@@ -81,7 +81,7 @@ def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
 
     encoded: dict[str, Any] = {}
     for name, value in op.items():
-        if name == "delete_prefix" and not to_bytes(value, "prefix"):
+        if name in ("delete_prefix", "delete_prefix_base64") and not to_bytes(value, "prefix"):
             raise ValueError("the prefix is empty, which matches every key; use delete_all if you mean to delete them all")
         if name == "delete_all":
             if value is not True:
