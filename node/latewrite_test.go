@@ -70,6 +70,25 @@ func TestWriteToTxKeptFromViewIsLogged(t *testing.T) {
 	}
 }
 
+func TestMiddlewareThatWritesToEndedTxFailsItsRequest(t *testing.T) {
+	t.Parallel()
+	var kept atomic.Pointer[node.Tx]
+	useKept := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if tx := kept.Load(); tx != nil {
+				tx.Put("lost", "1")
+			}
+			next.ServeHTTP(w, r)
+		})
+	}
+	c := nodetest.Start(t, func(n *node.Node) {
+		n.HandleTx("POST /keep", func(tx *node.Tx, _ http.ResponseWriter, _ *http.Request) { kept.Store(tx) }, useKept)
+	})
+
+	wantStatus(t, "the first request", send(t, "POST", c.URL+"/keep"), http.StatusOK)
+	wantStatus(t, "the second request", send(t, "POST", c.URL+"/keep"), http.StatusInternalServerError)
+}
+
 // recordingT is a testing.TB that keeps its log.
 type recordingT struct {
 	testing.TB

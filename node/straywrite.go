@@ -1,9 +1,12 @@
 package node
 
 import (
+	"context"
 	"fmt"
+	"net/http"
 	"regexp"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -58,6 +61,33 @@ func (s *strayWrites) guardHandler(handler func()) {
 	if byCaller, byChild := s.since(start); byCaller || byChild {
 		panic(errStrayWrite)
 	}
+}
+
+// guardMiddleware adds to a route's middleware so that a stray write in it panics before the handler
+// can run. Later ones are only logged, since the response may already be committed.
+func (s *strayWrites) guardMiddleware(middleware []func(http.Handler) http.Handler) []func(http.Handler) http.Handler {
+	if len(middleware) == 0 {
+		return nil
+	}
+
+	type startKey struct{}
+	outermost := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			*r = *r.WithContext(context.WithValue(r.Context(), startKey{}, s.count.Load()))
+			next.ServeHTTP(w, r)
+		})
+	}
+	innermost := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if start, ok := r.Context().Value(startKey{}).(uint64); ok {
+				if byCaller, byChild := s.since(start); byCaller || byChild {
+					panic(errStrayWrite)
+				}
+			}
+			next.ServeHTTP(w, r)
+		})
+	}
+	return append(slices.Insert(slices.Clone(middleware), 0, outermost), innermost)
 }
 
 // guardTx calls a transaction's function, and fails if it made a stray write. It ignores the caller's

@@ -93,8 +93,8 @@ var changingNames = []string{
 	"Trailer", "Upgrade",
 
 	// The path that the request took.
-	"Cdn-Loop", "Cf-Connecting-Ip", "Forwarded", "True-Client-Ip", "Via", "X-Client-Ip", "X-Envoy-External-Address",
-	"X-Envoy-Internal", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto",
+	"Cdn-Loop", "Cf-Connecting-Ip", "Fastly-Client-Ip", "Forwarded", "True-Client-Ip", "Via", "X-Client-Ip",
+	"X-Envoy-External-Address", "X-Envoy-Internal", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto",
 	"X-Forwarded-Scheme", "X-Forwarded-Server", "X-Forwarded-Ssl", "X-Original-Forwarded-For", "X-Real-Ip", "X-Scheme",
 
 	// Tracing and retries.
@@ -102,11 +102,12 @@ var changingNames = []string{
 	"X-Amz-Cf-Id", "X-Azure-Ref", "X-Ot-Span-Context", "X-Queue-Start", "X-Request-Start", "X-Unique-Id", "X-Varnish",
 }
 
-var changingPrefixes = []string{protocol.HeaderPrefix, "Ot-Tracer-", "X-B3-", "X-Datadog-"}
+var changingPrefixes = []string{protocol.HeaderPrefix, "Ot-Tracer-", "X-B3-", "X-Datadog-", "X-Dynatrace", "X-Instana-"}
 
 // changingEndings matches tracing and retry headers whatever their vendor, as in X-Amzn-Trace-Id.
 var changingEndings = []string{
 	"Correlation-Id", "Request-Id", "Span-Id", "Trace", "Trace-Context", "Trace-Id", "Traceparent", "Tracestate",
+	"Correlationid", "Requestid", "Spanid", "Traceid",
 	"Attempt", "Attempt-Count", "Attempt-Number", "Attempts", "Deadline", "Retries", "Retry", "Retry-Count", "Retry-Num",
 	"Retry-Number", "Retry-Reason", "Timeout", "Timeout-Ms",
 }
