@@ -177,7 +177,7 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 }
 
 // Neither a handler nor its client should be able to tell a node from net/http, apart from the
-// differences listed in docs/reference/limits.md.
+// differences listed in docs/guides/go-service.md.
 func TestNodeRunsHandlersLikeStandardHTTPServer(t *testing.T) {
 	t.Parallel()
 	handlers := probeHandlers()
@@ -348,7 +348,7 @@ func TestUploadedFilesAreRemovedAfterHandlerReturns(t *testing.T) {
 	}
 }
 
-// The request body limit for ordinary routes must match docs/reference/limits.md.
+// The request body limit for ordinary routes must match docs/guides/go-service.md.
 func TestNodeLimitsRequestBodySize(t *testing.T) {
 	t.Parallel()
 	_, url := startNode(t, node.Config{}, func(n *node.Node) {

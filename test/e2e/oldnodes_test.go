@@ -83,7 +83,7 @@ func TestGuideStopsNodesBeforeMovingDataAside(t *testing.T) {
 		doc.runExcerpt(strings.ReplaceAll(rejoin, "n1$", host+"$"))
 		doc.runCommand(host, kvOnHost+"get colour", []string{"blue"})
 
-		// The node is ready just before it becomes a voter. See "Failures" in docs/reference/limits.md.
+		// The node is ready just before it becomes a voter.
 		harness.Until(t, host+" to become a voter", func() bool {
 			return !strings.Contains(h.output(host, "dengine-node members"), "learner")
 		})

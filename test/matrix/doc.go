@@ -7,7 +7,7 @@
 //
 // A cell fails if a request gets an error or a wrong response, is cut off, is lost or applied twice,
 // or is still waiting several seconds after the cluster has recovered. The only failures allowed are
-// the exceptions (exceptions_test.go) that docs/reference/limits.md lists under guarantee 5.
+// the exceptions (exceptions_test.go) that docs/guarantees.md lists under guarantee 5.
 //
 // See docs/internals/tests.md for how to run and extend the matrix.
 package matrix

@@ -21,7 +21,7 @@ import (
 
 // streamer is the http.ResponseWriter for ordinary routes. Because fasthttp only sends a response
 // after its handler returns, the application's handler runs in a separate goroutine. Small
-// responses are buffered and all others are streamed through a pipe. See docs/reference/limits.md
+// responses are buffered and all others are streamed through a pipe. See docs/guides/go-service.md
 // for the differences from net/http.
 type streamer struct {
 	recorder  *recorder
