@@ -60,7 +60,7 @@
 //
 // A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
 // attempt was executed. The write is still executed only once, but if the cluster then stays down, the
-// error may not match [ErrOutcomeUnknown]. Disable such retries; see docs/guides/balancers.md.
+// error may not match [ErrOutcomeUnknown]. Disable such retries; see docs/guides/proxies.md.
 //
 // A Client reads ca.crt only once, so restart your application after changing the cluster's CA.
 //

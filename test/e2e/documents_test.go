@@ -140,7 +140,7 @@ func TestTutorialCommandsWork(t *testing.T) {
 
 func TestBalancerGuideHasWorkingCommands(t *testing.T) {
 	t.Parallel()
-	openDocument(t, "docs/guides/balancers.md").run()
+	openDocument(t, "docs/guides/balancer.md").run()
 }
 
 func TestLocalClusterGuideHasWorkingCommands(t *testing.T) {

@@ -98,7 +98,7 @@ func readRepoFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// Run each sample configuration and verify the claims that docs/guides/balancers.md makes about it.
+// Run each sample configuration and verify the claims that docs/guides/proxies.md makes about it.
 func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 	t.Parallel()
 	for _, proxy := range proxyConfigs {

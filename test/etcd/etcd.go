@@ -1,5 +1,5 @@
 // Package etcd runs the installed etcd behind dengine-lb, using the commands in
-// docs/guides/other-services.md. It is shared by their test and their benchmark.
+// docs/guides/balancer.md. It is shared by their test and their benchmark.
 package etcd
 
 import (
@@ -126,7 +126,7 @@ func Gateway() Recipe { return Recipe{"dengine-lb --certs certs --tls off --read
 // The result's HTTP field is the balancer's client address, and Health is its admin address.
 func (c *Cluster) StartBalancer(root string, recipe Recipe) *harness.Process {
 	c.t.Helper()
-	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/other-services.md"))
+	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/balancer.md"))
 	if err != nil {
 		c.t.Fatal(err)
 	}
