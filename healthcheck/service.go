@@ -1,6 +1,7 @@
 package healthcheck
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -38,7 +39,7 @@ func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, er
 		return Report{}, err
 	}
 	r.Replica = replica.isSuccess()
-	r.Reason += ", " + replica.String()
+	r.Reason = describeBoth(primary, replica)
 	return r, nil
 }
 
@@ -46,23 +47,23 @@ func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, er
 // receive reads.
 func (p *Prober) followerReport(ctx context.Context, primary response) (Report, error) {
 	if p.checks.ReplicaPath == "" {
-		return Report{}, explainNoRole(primary, primary.String())
+		return Report{}, explainNoRole(primary, primary)
 	}
 
 	replica, err := p.getReplica(ctx, p.checks.ReplicaPath, primary)
 	if err != nil {
 		return Report{}, err
 	}
-	statuses := primary.String() + ", " + replica.String()
+	statuses := describeBoth(primary, replica)
 	if replica.isServerError() || (p.checks.ReplicaMatch != "" && !replica.isSuccess()) {
-		return Report{}, NoRoleError(statuses)
+		return Report{}, cmp.Or[error](explainDenial(primary, replica), NoRoleError(statuses))
 	}
 	follower := Report{Role: RoleFollower, Replica: true, Following: replica.isSuccess(), Ready: true, Reason: statuses}
 
 	// With custom paths, a 503 can mean anything, such as a sealed Vault.
 	if p.checks.primaryPath() != PathPrimary || p.checks.ReplicaPath != PathReplica {
 		if !replica.isSuccess() {
-			return Report{}, explainNoRole(primary, statuses)
+			return Report{}, explainNoRole(primary, replica)
 		}
 		return follower, nil
 	}
@@ -72,6 +73,8 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 	switch {
 	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent, primary.objection != "":
 		return follower, nil
+	case primary.isDenied():
+		return Report{}, explainDenial(primary, replica)
 	case primary.isServerError():
 		return Report{}, NoRoleError(statuses)
 	}
@@ -80,7 +83,12 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 
 // explainNoRole returns the NoRoleError for a backend without a working replica path, with the most likely
 // fix if there is one.
-func explainNoRole(primary response, statuses string) error {
+func explainNoRole(primary, replica response) error {
+	if err := explainDenial(primary, replica); err != nil {
+		return err
+	}
+
+	statuses := describeBoth(primary, replica)
 	switch {
 	case primary.StatusCode == http.StatusNotFound:
 		return fmt.Errorf("%w: %w", NoRoleError(primary.String()), ErrNoPrimaryPath)
@@ -88,6 +96,27 @@ func explainNoRole(primary response, statuses string) error {
 		return NoRoleError(statuses)
 	}
 	return fmt.Errorf("%w: %w", NoRoleError(statuses), ErrNoReplicaPath)
+}
+
+// explainDenial returns a NoRoleError if either check was denied, and nil otherwise.
+func explainDenial(primary, replica response) error {
+	if !primary.isDenied() && !replica.isDenied() {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", NoRoleError(describeBoth(primary, replica)), ErrDenied)
+}
+
+// describeBoth summarizes the responses to both checks. If they share a response, it appears once.
+func describeBoth(primary, replica response) string {
+	switch {
+	case primary.Response != replica.Response:
+		return primary.String() + ", " + replica.String()
+	case primary.objection == "":
+		return replica.String()
+	case replica.objection == "", replica.objection == primary.objection:
+		return primary.String()
+	}
+	return primary.String() + " and " + replica.objection
 }
 
 // getReplica returns the response on the given replica path. If that is also the primary path, it

@@ -120,3 +120,75 @@ func TestLongPollingDoesNotStartUntilHealthCheckPasses(t *testing.T) {
 		t.Errorf("unhealthy backend received %d requests, want %d health checks and no long polls", got, want)
 	}
 }
+
+func TestFailedCheckIsExplained(t *testing.T) {
+	t.Parallel()
+	type checks = healthcheck.Checks
+	denied := ": " + healthcheck.ErrDenied.Error()
+	shared := checks{PrimaryPath: "/m", PrimaryMatch: "a", ReplicaPath: "/m", ReplicaMatch: "b"}
+	for name, tt := range map[string]struct {
+		checks   checks
+		statuses map[string]int
+		want     string
+	}{
+		"401 on the default paths": {
+			checks{PrimaryPath: "/primary", ReplicaPath: "/replica"}, map[string]int{"/primary": 401, "/replica": 401},
+			"/primary returned 401, /replica returned 401" + denied,
+		},
+		"403 without a replica path": {checks{PrimaryPath: "/m"}, map[string]int{"/m": 403}, "/m returned 403" + denied},
+		"401 on the replica path": {
+			checks{PrimaryPath: "/m", ReplicaPath: "/r"}, map[string]int{"/m": 503, "/r": 401},
+			"/m returned 503, /r returned 401" + denied,
+		},
+		"401 on a shared path":    {shared, map[string]int{"/m": 401}, "/m returned 401" + denied},
+		"404 on a shared path":    {shared, map[string]int{"/m": 404}, "/m returned 404"},
+		"neither pattern matches": {shared, map[string]int{"/m": 200}, "/m returned 200 but no line matches `a` and no line matches `b`"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.WriteHeader(tt.statuses[r.URL.Path])
+			}))
+			defer server.Close()
+
+			_, err := checkOnce(t, server.Listener.Addr().String(), tt.checks)
+			if !errors.As(err, new(healthcheck.NoRoleError)) {
+				t.Fatalf("error = %v, want a NoRoleError", err)
+			}
+			if err.Error() != tt.want {
+				t.Errorf("error = %q, want %q", err, tt.want)
+			}
+		})
+	}
+}
+
+func TestMissingPathIsNotRecommended(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+
+	_, err := checkOnce(t, server.Listener.Addr().String(), healthcheck.DefaultChecks())
+	if !errors.Is(err, healthcheck.ErrNotNode) {
+		t.Fatalf("error = %v, want ErrNotNode", err)
+	}
+	if strings.Contains(err.Error(), "--primary-path /primary") {
+		t.Errorf("error = %q, which recommends the path that returned 404", err)
+	}
+}
+
+// Like etcd's TLS port, the backend closes the connection when it receives plaintext.
+func TestHTTPSIsSuggestedIfServiceHangsUp(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer server.Close()
+	addr := server.Listener.Addr().String()
+
+	for path, want := range map[string]bool{"/metrics": true, "": false} {
+		_, err := checkOnce(t, addr, healthcheck.Checks{PrimaryPath: path})
+		if !errors.Is(err, io.EOF) {
+			t.Fatalf("primary path %q: error = %v, want EOF", path, err)
+		}
+		if got := strings.Contains(err.Error(), healthcheck.HTTPS+addr); got != want {
+			t.Errorf("primary path %q: error %q suggests HTTPS = %v, want %v", path, err, got, want)
+		}
+	}
+}

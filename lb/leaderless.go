@@ -19,7 +19,7 @@ func leaderlessWarning(v *routing.View) string {
 
 	n := v.Nodes[follower]
 	return fmt.Sprintf("no backend is the leader, so writes cannot be served (%s: %s); "+
-		"unless the service is electing one, check primary-path and any primary-match", n.Name(), n.Reason)
+		"unless the service is electing one, check primary-path and any primary-match or health-header", n.Name(), n.Reason)
 }
 
 // logLeaderless logs leaderlessWarning once whenever it has applied for 2 s. It returns when the
