@@ -136,3 +136,40 @@ func TestClientCertificateNeedsOnlyItsKey(t *testing.T) {
 		t.Errorf("without health.key: error = %v, want one that names the file", err)
 	}
 }
+
+func TestIncompleteCertsDirectoryIsExplained(t *testing.T) {
+	t.Parallel()
+	for missing, tt := range map[string]struct{ pair, tls, want string }{
+		"health.key":  {"health", "off", "needs both health.crt and health.key"},
+		"backend.crt": {"backend", "off", "needs both backend.crt and backend.key"},
+		"lb.crt":      {"backend", "on", "set tls to off if only the backends use TLS"},
+	} {
+		t.Run(missing, func(t *testing.T) {
+			t.Parallel()
+			b, cfg := startAuthBackend(t, tls.NoClientCert)
+			cfg.TLS = tt.tls
+			b.install(t, "n1", cfg.Certs, tt.pair)
+			if err := os.RemoveAll(filepath.Join(cfg.Certs, missing)); err != nil {
+				t.Fatal(err)
+			}
+
+			if _, err := cfg.CheckFiles(); err == nil || !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("error = %v, want it to contain %q", err, tt.want)
+			}
+		})
+	}
+}
+
+func TestRemovedCertificateIsDroppedEvenIfItsKeyRemains(t *testing.T) {
+	t.Parallel()
+	b, cfg := startAuthBackend(t, tls.RequestClientCert)
+	b.install(t, "n1", cfg.Certs, "backend")
+	bal := startBalancer(t, cfg)
+	eventually(t, "a check with backend.crt", func() bool { return b.lastCheck.Load() == "n1" })
+
+	if err := os.Remove(filepath.Join(cfg.Certs, "backend.crt")); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "a check without backend.crt", func() bool { return b.lastCheck.Load() == "" })
+	eventually(t, "a warning", func() bool { return strings.Contains(strings.Join(bal.Status().Warnings, "\n"), "backend.crt") })
+}

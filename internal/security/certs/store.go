@@ -12,6 +12,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -94,7 +95,7 @@ func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.L
 // one of ca.crt, health.crt and backend.crt.
 func OpenForBackends(dir string, now func() time.Time, log *zap.Logger) (*Store, error) {
 	s := &Store{dir: dir, kind: Other, now: now, log: log.Named("certs"), hasBackends: true}
-	s.startedWithoutCA = !s.exists("ca.crt") && (s.exists("health.crt") || s.exists("backend.crt"))
+	s.startedWithoutCA = !s.exists("ca.crt") && s.hasIdentity()
 	return s.open()
 }
 
@@ -131,11 +132,11 @@ func (s *Store) Reload() error {
 		next.public = public
 	}
 	health, healthErr := s.loadIdentity("health")
-	if healthErr == nil {
+	if healthErr == nil || !s.exists("health.crt") { // stop presenting a certificate that was removed
 		next.health = health
 	}
 	backend, backendErr := s.loadIdentity("backend")
-	if backendErr == nil {
+	if backendErr == nil || !s.exists("backend.crt") {
 		next.backend = backend
 	}
 
@@ -242,12 +243,19 @@ func (s *Store) loadPublic() (keyPair, error) {
 }
 
 // loadIdentity loads a key pair that a balancer presents to its backends. It returns an empty pair if
-// there is none.
+// neither file exists.
 func (s *Store) loadIdentity(name string) (keyPair, error) {
-	if !s.hasBackends || !s.exists(name+".crt") {
+	if !s.hasBackends || !s.hasEitherFile(name) {
 		return keyPair{}, nil
 	}
 	return s.loadCurrent(name)
+}
+
+// hasIdentity reports whether there is any part of a key pair to present to backends.
+func (s *Store) hasIdentity() bool { return s.hasEitherFile("health") || s.hasEitherFile("backend") }
+
+func (s *Store) hasEitherFile(pair string) bool {
+	return s.exists(pair+".crt") || s.exists(pair+".key")
 }
 
 // loadCurrent loads a key pair that ca.crt need not vouch for, and checks that it is valid now.
@@ -295,9 +303,7 @@ func (s *Store) read(name string) ([]byte, error) {
 	path := s.path(name)
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; "+
-			"a balancer without nodes needs only public.crt and public.key, or tls set to off if only its backends use TLS; "+
-			"in Kubernetes, use items in the Secret volume to rename files", err)
+		return nil, fmt.Errorf("%w: %s; in Kubernetes, use items in the Secret volume to rename files", err, s.adviseOnMissing(name))
 	}
 
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
@@ -313,6 +319,18 @@ func (s *Store) read(name string) ([]byte, error) {
 
 	text, err := os.ReadFile(path)
 	return text, ExplainPermission(err)
+}
+
+// adviseOnMissing returns the most likely fix if the named file is missing.
+func (s *Store) adviseOnMissing(name string) string {
+	switch pair := strings.TrimSuffix(name, filepath.Ext(name)); {
+	case pair == "health", pair == "backend":
+		return fmt.Sprintf("a client certificate needs both %s.crt and %[1]s.key, so add the missing file or remove the other", pair)
+	case s.kind == Balancer && s.hasIdentity() && !s.hasEitherFile("lb") && !s.hasEitherFile("public") && !s.hasEitherFile("tls"):
+		return "set tls to off if only the backends use TLS, or add public.crt and public.key to serve HTTPS"
+	}
+	return "dengine-node certs creates the certificates for all hosts; " +
+		"a balancer without nodes needs only public.crt and public.key, or tls set to off if only its backends use TLS"
 }
 
 // kubeletLink is a symlink found in every volume whose files are managed by Kubernetes. It points
