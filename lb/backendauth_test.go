@@ -173,3 +173,17 @@ func TestRemovedCertificateIsDroppedEvenIfItsKeyRemains(t *testing.T) {
 	eventually(t, "a check without backend.crt", func() bool { return b.lastCheck.Load() == "" })
 	eventually(t, "a warning", func() bool { return strings.Contains(strings.Join(bal.Status().Warnings, "\n"), "backend.crt") })
 }
+
+func TestRefusedRequestsNameBackendCertificate(t *testing.T) {
+	t.Parallel()
+	b, cfg := startAuthBackend(t, tls.RequireAnyClientCert)
+	b.install(t, "n1", cfg.Certs, "health")
+	bal := startBalancer(t, cfg)
+
+	// A reset can overtake the backend's alert, so not every response has the advice.
+	for _, method := range []string{"POST", "GET"} {
+		eventually(t, "the advice in the response to a "+method, func() bool {
+			return strings.Contains(do(t, client(t), method, bal.url("/"), "").body, "backend.crt")
+		})
+	}
+}

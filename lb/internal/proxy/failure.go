@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/pool"
@@ -117,10 +118,22 @@ func (f *failure) attemptProblem() *protocol.Problem {
 		problem.Code = "backend_header_too_large"
 		problem.Message = "the backend's response headers exceed the --max-header limit of " +
 			strconv.Itoa(f.req.settings.Limits.HeaderBytes) + " bytes"
+	case f.isCertificateRefusal(result.Err):
+		problem.Message = certificateAdvice
 	case result.Kind == retry.Broken && result.Sent:
 		problem.Message = "the backend" + describeBackendError(result.Err)
 	}
 	return problem
+}
+
+// certificateAdvice explains a refusal that checks do not reveal, because they present health.crt.
+const certificateAdvice = "the backend refused the balancer's TLS connection; " +
+	"requests need a client certificate that it accepts, as backend.crt and backend.key in the certs directory " +
+	"(health.crt is only for checks)"
+
+// isCertificateRefusal reports whether err means that another service wants a different backend.crt.
+func (f *failure) isCertificateRefusal(err error) bool {
+	return dial.IsCertificateRefusal(err) && !f.view.IsDengine
 }
 
 // describeTimeout formats the last attempt's timeout along with the setting that controls it.
@@ -192,6 +205,9 @@ func (f *failure) waitFailure(waited waitResult) (code, message string) {
 			cmp.Or(f.obstacle.overload.Message, "the leader rejected every attempt at the write; retry later")
 	}
 
+	if f.isCertificateRefusal(f.obstacle.err) {
+		return f.noBackendCode(), certificateAdvice
+	}
 	if reason := f.view.ReplacedReason; reason != "" {
 		return "other_cluster", reason
 	}
