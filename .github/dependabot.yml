@@ -9,14 +9,14 @@ updates:
       # Include indirect dependencies, since go.mod marks tools as indirect.
       - dependency-type: all
     ignore:
-      # Upgrade raft by hand; see "Why wrap hashicorp/raft?" in ARCHITECTURE.md.
+      # Upgrade raft by hand; see "Upgrading raft" in docs/internals/libraries.md.
       - dependency-name: github.com/hashicorp/raft
       # These versions lack the compat package, which raft and raft-boltdb import.
       - dependency-name: github.com/hashicorp/go-metrics
         versions: [">= 0.7.0"]
     # bench/compare and test/browser import the root module, so they must be updated with it.
     groups:
-      # Updating one of these means reviewing docs/internals/upstream.md, which must not hold up the rest.
+      # Updating one of these means reviewing docs/internals/libraries.md, which must not hold up the rest.
       needs-review:
         patterns: ["*/raft-boltdb/v2", "*/go-msgpack/v2", "*/bbolt", "*/fasthttp", "*/go-proxyproto", "*/nfpm/v2"]
       go:

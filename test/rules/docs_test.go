@@ -36,8 +36,7 @@ var (
 // They either belong to other projects or refer to files created at run time.
 var externalNames = strings.Fields(`--data-binary --preload --timeout-graceful-shutdown post_fork EarlyHints MemoryMax dengine-nodes
 	--enable-threads --lazy-apps subPath file_server primary_start_timeout openapi-typescript
-	MonotonicLogStore compactLogs notifyAll persistVote replicateTo setPreviousLog verifyLeader
-	lb/backendcount_test.go bench/results/chaos.jsonl bench/results/reads.some.json`)
+	MonotonicLogStore lb/backendcount_test.go bench/results/chaos.jsonl bench/results/reads.some.json`)
 
 // repoIndex holds the project's Markdown files and everything that they can refer to.
 type repoIndex struct {
@@ -173,11 +172,11 @@ func TestDocsHaveNoStaleReferences(t *testing.T) {
 	}
 }
 
-// docs/internals/upstream.md describes specific library versions. This test is a reminder to review
+// docs/internals/libraries.md describes specific library versions. This test is a reminder to review
 // it after upgrading a dependency.
 func TestDocumentedLibraryVersionsMatchGoMod(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile("../../docs/internals/upstream.md")
+	doc, err := os.ReadFile("../../docs/internals/libraries.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,10 +188,10 @@ func TestDocumentedLibraryVersionsMatchGoMod(t *testing.T) {
 	found := versionRE.FindAllStringSubmatch(string(doc), -1)
 	for _, m := range found {
 		if !strings.Contains(strings.ToLower(string(mod)), strings.ToLower(m[1])) {
-			t.Errorf("docs/internals/upstream.md describes %s, but go.mod has a different version; review and update the page", m[1])
+			t.Errorf("docs/internals/libraries.md describes %s, but go.mod has a different version; review and update the page", m[1])
 		}
 	}
 	if len(found) == 0 {
-		t.Error("found no library versions in docs/internals/upstream.md")
+		t.Error("found no library versions in docs/internals/libraries.md")
 	}
 }

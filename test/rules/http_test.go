@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// httpRules lists patterns that are banned from production code. See docs/internals/upstream.md for
+// httpRules lists patterns that are banned from production code. See docs/internals/libraries.md for
 // background on fasthttp.
 var httpRules = []struct {
 	forbidden *regexp.Regexp

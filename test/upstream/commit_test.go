@@ -11,6 +11,16 @@ import (
 // conflicting entries. But a leader chooses the last entry to send before it backs off, and reads
 // its commit index afterwards. If its first log write is slow, it can therefore send an empty append
 // with a commit index beyond the previous entry.
+//
+//  1. Leader A is partitioned, stores a write at index N that reaches no other node, and crashes.
+//  2. B is elected. Its no-op, also at index N, takes 2.5 s to reach its disk. Meanwhile its
+//     appends to A fail, and it backs off with N-1 as the last index to send.
+//  3. B commits the no-op with C, and A restarts.
+//  4. B sends A an append with no entries, PrevLogEntry N-1 and a commit index of at least N.
+//  5. A applies its own entry N. The entry is overwritten later, but its effect remains.
+//
+// To fix this in raft, limit the new commit index to "a.PrevLogEntry + len(a.Entries)", and never
+// lower it.
 func TestFollowerAppliesUncommittedEntry(t *testing.T) {
 	t.Parallel()
 

@@ -13,6 +13,18 @@ import (
 // entries. So if the response to the first append after a snapshot is lost, the leader sends the
 // snapshot again, and the follower rolls back to it. The retried append is rejected for the same
 // reason, and this repeats until the leader takes another snapshot.
+//
+//  1. Follower C installs a snapshot that ends at index N.
+//  2. The leader sends entry N+1. C stores and applies it, but the response is lost.
+//  3. The leader retries with PrevLogEntry N. C rejects the append, because N is neither its last
+//     index nor in its log.
+//  4. The leader steps back through any trailing entries, which C also rejects. It then sends the
+//     snapshot again, and C rolls back to N. Its last index is still N+1, so steps 3 and 4 repeat.
+//
+// To fix this in raft, compare the previous entry with the last snapshot too, as setPreviousLog
+// does on the leader. Acknowledge a snapshot without restoring it if the follower has already
+// applied its last entry. https://github.com/hashicorp/raft/issues/205 describes the missing check,
+// with a failing log store as the trigger.
 func TestLostResponseRollsFollowerBack(t *testing.T) {
 	t.Parallel()
 

@@ -8,6 +8,9 @@ import (
 // NetworkTransport handles heartbeats outside raft's main loop. If one arrives while the main loop
 // is writing a later term, its own term is written second. The node then follows the old leader,
 // although it has voted for the next one.
+//
+// Antithesis found other consequences of this race; see
+// https://github.com/hashicorp/raft/issues/695.
 func TestHeartbeatMovesTermBackwards(t *testing.T) {
 	t.Parallel()
 

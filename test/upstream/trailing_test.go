@@ -11,6 +11,19 @@ import (
 // snapshot, even if they were never committed. As the leader, it sends them to a lagging follower,
 // which applies them. This takes a full batch of such entries, because a batch that reaches the gap
 // makes the leader send a snapshot instead.
+//
+//  1. A leads five nodes. E crashes with a log that ends at index N.
+//  2. A is partitioned and stores 64 writes after N that reach no other node.
+//  3. B is elected, commits more entries and compacts its log. A rejoins and installs B's snapshot,
+//     but keeps the 64 entries.
+//  4. A becomes the leader again, and E restarts.
+//  5. A sends E the 64 entries with the current commit index, and E applies them.
+//  6. A crashes before it sends E a snapshot. The next leader repairs E's log, but not its state
+//     machine.
+//
+// To fix this in raft, discard the whole log unless it contains the snapshot's last entry with the
+// same term, as in figure 13 of the Raft paper, and reset the last log index and term accordingly.
+// https://github.com/hashicorp/raft/issues/697 reports a livelock with the same cause.
 func TestLeaderReplicatesEntriesThatWereNeverCommitted(t *testing.T) {
 	t.Parallel()
 

@@ -51,6 +51,16 @@ func startWithOwner(c *cluster) {
 
 // VerifyLeader counts a response that a follower sent before the call. The old leader then returns
 // a value that was overwritten before the read began.
+//
+//  1. A leads B and C. C responds to a heartbeat, but the response is delayed.
+//  2. A transfers leadership to B and is then cut off from it. B wins with C's vote and
+//     acknowledges a write.
+//  3. A client calls VerifyLeader on A.
+//  4. The delayed response arrives and the call succeeds, although A doesn't have the write.
+//
+// verifyLeader registers its future with every replication goroutine, and notifyAll counts the next
+// successful response. raft could register it with voters only, take the pending futures before
+// sending a request, and let the response count for just those.
 func TestVerifyLeaderCountsEarlierResponses(t *testing.T) {
 	t.Parallel()
 	for name, replace := range replaceLeader {

@@ -10,6 +10,21 @@ import (
 // comparing their logs.
 //
 // Pre-vote usually stops such a candidate, but the target of a leadership transfer skips it.
+//
+//  1. A leads B and C in term T. C's most recent vote, from an earlier term, is for B.
+//  2. A transfers leadership to B, whose disk stalls while it writes term T+1. The transfer times
+//     out.
+//  3. B is partitioned, and A commits a write with C.
+//  4. A restarts and asks C for its vote in term T+1. C saves the vote's term and crashes before it
+//     saves the candidate. A crashes too.
+//  5. C restarts, and the partition and B's stall end. As the target of a transfer, B skips the
+//     pre-vote, and C grants its request for term T+1.
+//  6. B becomes the leader and overwrites the committed entry.
+//
+// To fix this in raft, store the term and the candidate as one value, so that a crash leaves either
+// the old vote or the new one. To keep the current format, compare the logs before granting a
+// duplicate request. https://github.com/hashicorp/raft/issues/661 reports the same two writes as a
+// way to vote twice in a term.
 func TestTornVoteElectsCandidateWithoutCommittedEntry(t *testing.T) {
 	t.Parallel()
 

@@ -7,7 +7,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// The library version that our workarounds were written for; see docs/internals/upstream.md.
+// The library version that our workarounds were written for; see docs/internals/libraries.md.
 const (
 	raftModule  = "github.com/hashicorp/raft"
 	raftVersion = "v1.7.3"
