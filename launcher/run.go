@@ -1,11 +1,3 @@
-// Package launcher runs a complete local cluster as child processes of one program. It assigns
-// ports and directories, starts the nodes and a balancer, waits for them to become ready, reports
-// events and executes commands. It leaves no processes behind when it exits.
-//
-// The launcher treats the nodes and the balancer as opaque programs with a command line and HTTP
-// addresses (see package healthcheck). [Run] starts a cluster, and [Load], [Logs], [SendCommand],
-// [Status], [Wait] and [Watch] operate on a running one. [Demo] starts one to show what clients see
-// when the leader dies. All output goes to out, which must not be nil.
 package launcher
 
 import (

@@ -8,7 +8,21 @@ import (
 )
 
 // A write must not be executed after its client has given up, because it could overwrite the
-// client's next write. DESIGN.md explains the rule.
+// client's next write.
+//
+// A request can be delayed before the server sees it: in the accept queue during a restart, in the
+// socket of a paused process, or behind a pipelined request. To detect this, the server asks the
+// kernel when the client's last data arrived (TCP_INFO), once after the headers and again after the
+// body. If that was more than 50 ms ago and the client has closed the connection, it responds with
+// 503 client_left.
+//
+// A client that half-closes right after sending its request, as "nc -N" does, is still served
+// unless the request is delayed. A body over 32 KiB always counts as delayed, because the rest of
+// it can sit in the client's socket and look fresh when it arrives.
+//
+// On a busy connection, the check costs one system call every 50 ms. Handlers that make a write
+// wait call Conn.CheckClient afterwards. The arrival time is not available on Unix sockets, under
+// gVisor or outside Linux, so in those cases every write from a closed connection is dropped.
 
 // maxDataAge is how long after receiving data we assume that the client is still connected, without
 // checking its socket.

@@ -1,8 +1,3 @@
-// Package httpserver configures fasthttp.Server for every HTTP port on the nodes and the balancer.
-// It adds what fasthttp lacks: reloadable limits, strict validation, draining without losing
-// requests, PROXY headers, and TLS and plaintext on the same port. See DESIGN.md for details.
-//
-// Interpreting requests is left to the Handler.
 package httpserver
 
 import (

@@ -1,6 +1,26 @@
 // Package certs loads, verifies and issues TLS certificates for nodes and balancers. Each is
 // identified by a DNS name in its certificate, such as n1.node.dengine, rather than by its address,
-// so a host can move without needing a new certificate. DESIGN.md explains how files are reloaded.
+// so a host can move without needing a new certificate.
+//
+// # Reloading
+//
+// access.Security.Watch calls Store.Reload every 4 seconds; handshakes read an immutable snapshot.
+//
+// An unusable file never replaces a working one. ca.crt and the program's own key pair are swapped
+// in together. public.crt, health.crt and backend.crt are each reloaded separately, so that a
+// mistake in one does not delay the removal of a CA.
+//
+// Removing a CA also affects open connections. Each handshake records its socket, the peer's
+// certificates and the version of ca.crt. Reload re-verifies every peer that was verified against a
+// different version, which covers handshakes that overlapped the change. Health checks do not use
+// Dial, so the balancer restarts them when Store.Authorities changes.
+//
+// Expiry alone does not close connections. Operators are warned well in advance, and a cluster
+// whose renewal is overdue should keep serving for as long as it can.
+//
+// A key that other users can read is rejected, unless it is on a read-only volume such as a
+// Kubernetes Secret. systemd's ProtectSystem also makes /etc read-only, but --check still rejects
+// such a key when run from a shell.
 package certs
 
 import (

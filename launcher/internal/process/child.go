@@ -1,6 +1,31 @@
 // Package process runs programs as child processes that do not outlive this one. It tracks whether
 // a process exited on its own or because of a command, and sends its output to a log file. It also
 // detects ports held by other processes.
+//
+// No process outlives dengine-up. Linux kills a child when the thread that started it exits, so all
+// children are started from one locked thread, which exits last. On other systems, the nodes
+// survive if dengine-up is killed with SIGKILL. Each child has its own process group, so Ctrl-C
+// reaches only dengine-up.
+//
+// A node consists of its process and all descendants. Wrappers such as a shell, "go run" or "npm
+// start" do not forward signals reliably, so signals are sent to the child's process group and, on
+// Linux, to any groups that its descendants have created. After SIGTERM, these processes share one
+// grace period, and the node counts as stopped when the last of them exits. If the child exits for
+// any other reason, the rest are killed immediately because they may be holding the ports.
+//
+// The kernel kills only dengine-up's direct children, so a wrapper's children can survive a SIGKILL
+// of dengine-up. To avoid this, a --node-cmd that just starts one program is prefixed with exec.
+// Any other command is passed to /bin/sh unchanged.
+//
+// All programs in a pipeline receive SIGTERM at the same time. With "./server | tee log", tee exits
+// first, and the server's next write to stdout fails or kills it. Redirecting to a file avoids
+// this.
+//
+// Processes write directly to their log files, so dengine-up doesn't have to copy their output.
+//
+// A port is in use if it is bound on 127.0.0.1 or ::1, because clients that connect to localhost
+// try ::1 first. The check connects as well as binds, since macOS allows a bind next to a wildcard
+// listener. A program that binds ::1 after startup goes unnoticed.
 package process
 
 import (

@@ -3,6 +3,34 @@
 //
 // A job consists of a command and all of its descendants, except those that start their own session.
 // On systems other than Linux, it only includes the command's process group.
+//
+// The lock is held until the whole job has exited, because a shell doesn't wait for filters such as
+// ">(gzip >file)". A process group would be too narrow, since timeout(1) and shells with job
+// control create their own. A new session is how a daemon says that it means to stay.
+//
+// A guard process is the command's parent. It is a second instance of the same binary, because the
+// container image has no shell. As a subreaper, it adopts the job's orphans, so its descendants in
+// /proc are exactly the job, even after "lock" has died. "lock" could not play this part, because
+// it may have inherited other children: bash makes the tee in "lock … > >(tee log)" one.
+//
+// Each of the two cleans up if the other dies. The guard kills the job when its pipe from "lock"
+// closes. If the guard is killed, "lock" adopts the job and kills it.
+//
+// There is a single shutdown path (runLocked): send SIGTERM to the job, send SIGKILL after a grace
+// period, and release the lock once no process is left. The lock is renewed throughout.
+//
+// The command is its own process group leader. This keeps a terminal's signals from reaching it
+// before "lock" has decided what to do.
+//
+// Terminal access never suspends "lock" or its command. Otherwise the terminal would suspend "lock"
+// along with any other program in its pipeline. "lock" ignores SIGTTIN and SIGTTOU, and the command
+// inherits this, so its reads from the terminal fail instead. Detaching the command from the
+// terminal would stop ssh and sudo from hanging at a prompt, but jobs under sudo would then survive
+// the loss of the lock.
+//
+// Another user's processes are out of reach. "lock" holds the lock until they have exited. If
+// "lock" itself is suspended with SIGSTOP, its command keeps running, and only --if-locked protects
+// its writes.
 package procgroup
 
 import (

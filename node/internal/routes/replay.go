@@ -14,7 +14,7 @@ import (
 )
 
 // digestField starts the first header line of a response that is stored under an idempotency key. No
-// version sends a stored Dengine- header to the client. See DESIGN.md.
+// version sends a stored Dengine- header to the client. See the package comment.
 const digestField = protocol.HeaderPrefix + "Digest: "
 
 // statusLen is the length of the status code that starts an httpapi.StoredResponse.
