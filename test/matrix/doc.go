@@ -9,5 +9,5 @@
 // or is still waiting several seconds after the cluster has recovered. The only failures allowed are
 // the exceptions (exceptions_test.go) that docs/guarantees.md lists under guarantee 5.
 //
-// See docs/internals/tests.md for how to run and extend the matrix.
+// See docs/internals/testing.md for how to run and extend the matrix.
 package matrix

@@ -2,5 +2,5 @@
 // The tests run the real binaries on disks from package powerdisk and cut the power at specific
 // file operations.
 //
-// docs/internals/chaos.md lists the scenarios and explains how to run them.
+// docs/internals/testing.md lists the scenarios and explains how to run them.
 package powerloss

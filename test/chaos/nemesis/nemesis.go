@@ -4,6 +4,26 @@
 // is reported as a finding. Checking what clients observe is left to other packages.
 //
 // To add a fault, write its Inject function next to similar ones and add an entry to Faults.
+//
+// # Adding a fault
+//
+//  1. Write a function that injects the fault and returns a description and a function to heal it.
+//  2. Add a line to Faults in nemesis.go.
+//  3. Run the fault alone, "make chaos FAULTS=its-name ROUNDS=3 SECONDS=20", and then with another
+//     one: FAULTS=its-name+kill.
+//
+// All faults follow these rules:
+//
+//   - Another fault may be active on the same node. Heal only your own; keepDown, stop, Net.Sever
+//     and Fault are reference-counted for this purpose.
+//   - Make every random choice with the function's Random.
+//   - If the leader has just died, leader returns any node.
+//   - If a node exits, the round fails unless a fault killed the node or broke its disk. Report
+//     other problems with find.
+//   - Wrap a fault that removes data directories in withSafeDataLoss. It runs only one such fault
+//     at a time, and skips the fault if the nodes don't agree on the membership in time.
+//   - Isolate a node before testing it with a corrupt or outdated directory. Otherwise, putting its
+//     original directory back makes it forget the promises it made in the meantime.
 package nemesis
 
 import (

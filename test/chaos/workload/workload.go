@@ -1,6 +1,14 @@
 // Package workload implements the clients for a chaos round. They run all workloads at a steady
 // rate, both through the balancer and directly against each node, and record every operation.
 // Package checker validates the resulting history.
+//
+// # Adding a workload
+//
+// Write join and last in this package, a checker in test/chaos/checker with a table of good and bad
+// histories, and a line in all (workload.go). "make chaos-broken" runs each workload against
+// deliberately broken nodes.
+//
+// If the workload cannot detect some of those defects, list them in nodeDefects (broken_test.go).
 package workload
 
 import (
