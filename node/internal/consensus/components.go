@@ -16,8 +16,8 @@ import (
 )
 
 // components holds a running raft instance and everything that depends on it. startRaft creates all
-// of the components before publishing them atomically in Group.running. See DESIGN.md for how they
-// fit together.
+// of the components before publishing them atomically in Group.running. See
+// docs/internals/consensus.md for how they fit together.
 type components struct {
 	// Raft itself.
 	raft      *raft.Raft

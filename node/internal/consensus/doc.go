@@ -1,7 +1,8 @@
 // Package consensus is the only entry point to Raft. A Group represents one node's participation in a
 // cluster: it ensures that commands are executed once and in the same order on every node, and tells
 // readers when the local state is recent enough. It also handles leader elections and membership
-// changes. Its API does not expose any hashicorp/raft types. See DESIGN.md for the internals.
+// changes. Its API does not expose any hashicorp/raft types. See docs/internals/consensus.md for
+// the internals.
 //
 // Commands and state are defined by package kv. Package engine validates client requests and
 // combines the methods of a Group as described below.
@@ -61,4 +62,17 @@
 // A member is a data directory. Its member id is random and serves as its Raft server id. Operators
 // use its name instead, such as n1. Internal code calls these ID and Name. The settings, the JSON
 // formats and the public packages use "id" for the name and "member" for the member id.
+//
+// A Group starts in two phases, because a new node needs its port in order to find its cluster. New
+// (group.go) creates the components that work without Raft. Later, startRaft (raft.go) loads the
+// log, creates raft and the remaining components (components.go), and publishes them all through a
+// single atomic pointer. Components from the first phase reach that pointer through functions in
+// their Config, which return nil until it is set.
+//
+// Most goroutines are owned by Group.tasks and exit when Group.Context is done. The port, the
+// transport, the proposer, the store and raft each wait for their own. One loop (monitor.go)
+// publishes the role and commits the first command of each term.
+//
+// Most scenarios are tested in package sim. The tests in this directory need the kernel, TLS, or
+// Raft messages that a correct node would never send.
 package consensus

@@ -252,8 +252,8 @@ func (f FakePeer) Listen(t *testing.T, addr string, to *Group) FakePeer {
 	return f
 }
 
-// Send sends one of the messages listed in peer/DESIGN.md. It returns an error if the node rejects
-// it.
+// Send sends one of the messages listed in docs/internals/consensus.md. It returns an error if the
+// node rejects it.
 func (f FakePeer) Send(t *testing.T, to *Group, message string) error {
 	id := to.dir.Identity().ID
 	switch {

@@ -13,7 +13,7 @@ import (
 )
 
 // The rules in this file are explained under "Rival clusters" and "Successor clusters" in
-// internal/membership/DESIGN.md.
+// docs/internals/consensus.md.
 
 const (
 	rivalCheckInterval = time.Second     // how often a minority of the listed nodes looks for rivals

@@ -12,6 +12,23 @@ import (
 	"go.uber.org/zap"
 )
 
+// A voter with a suspicion polls the others, which neither changes the term nor writes to disk. It
+// becomes a candidate if a majority supports it, it ranks first and it is not awaiting another
+// candidate.
+//
+//   - A poll waits up to R for a majority. A polled voter waits 200 ms to see whether it also
+//     suspects the leader, since the voters' last heartbeats and ticks can be that far apart.
+//   - Polls for the same suspicion overlap and share their requests to a slow voter: a new poll
+//     starts after E/10, and a new request after H. A silent voter therefore does not delay polls,
+//     and a slow one is not flooded.
+//   - After 2H, the voter skips higher-ranked voters that have no majority themselves, since they
+//     will never call an election. Nor will a supporter that is still the leader, so the voter
+//     skips it immediately if it has a majority without it.
+//   - If the voter has lost an election but raft is still a candidate, the next election requires
+//     two polls that find a majority, since a rival may have won in the meantime. In between, the
+//     voter turns raft into a follower, which writes a new term. That term can still depose the
+//     rival once.
+
 const (
 	// slowVoterWait is how long a poll waits for every voter even though a majority would suffice,
 	// since the slowest voter may have the longest log.

@@ -8,6 +8,30 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// Every poll and every response reports the sender's rank and whether it can still win, so a
+// candidate keeps polling. A voter that has been asked for its vote, or has seen such a report,
+// awaits that candidate until a leader sends an append, the candidate reports that it has lost, its
+// process is known to have exited, or there has been no report for E. Until E after the last report
+// that a candidate can win, it also supports no voter that ranks below the best of them.
+//
+// A candidate that gives up merely stops reporting that it can win, and becomes free to call
+// another election. Until it does, raft keeps counting its votes, so a late vote can still elect
+// it. It does not give up during a write, unless the write has taken longer than disk-timeout
+// allows. Otherwise, it gives up once the granted and still possible votes fall short of a
+// majority. A vote that is merely slow still counts, and is ruled out only in these cases:
+//
+//   - The voter refused it, or the request failed, which takes R if the voter is silent and 5R
+//     otherwise.
+//   - Polls of the voter have kept failing for R, so its disk is stalled.
+//   - The voter responds to a poll sent H after the request, is not writing and has not received
+//     the request, so a firewall dropped it.
+//   - The voter did not support the election and has not responded to any poll since the request.
+//     This is usually the silent leader, and waiting for it would make every lost vote cost R.
+//
+// A candidate also gives up when it hears from a leader or learns of a later term, and if it has no
+// outstanding requests E after calling the election or after the last result. In that case its disk
+// is stalled, or raft has stopped counting votes.
+
 // A candidateTracker tracks what other voters have reported about their own campaigns. The zero
 // value is ready to use.
 type candidateTracker struct {

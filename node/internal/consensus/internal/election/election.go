@@ -17,6 +17,11 @@
 //
 // A healthy leader can also transfer leadership, either on request (transfer.go) or when it shuts
 // down (stop.go).
+//
+// The timeouts in this package are multiples of the heartbeat timeout H, which defaults to 1 s, the
+// election timeout E, which equals H, and the RPC timeout R, which is 2 s. A vote takes two fsyncs
+// on the voter and two more on the candidate, so an election has no fixed duration.
+// docs/internals/consensus.md has the rules and a diagram of a voter's states.
 package election
 
 import (

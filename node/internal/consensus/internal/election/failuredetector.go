@@ -9,6 +9,21 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// A follower suspects a silent leader after the announced leader timeout, when that leader's lease
+// has expired. Any message from a leader ends the suspicion. raft itself only forgets a silent
+// leader after 2H to 6H, and a learner does not support an election until then. A voter with no
+// known leader suspects 0.3H after its last contact or vote, 0.1H after starting, or as soon as it
+// is polled.
+//
+// A leader stops being primary one leader timeout after the last message that a majority
+// acknowledged. After H without a majority, it suspects itself, so it polls and supports elections,
+// because the followers may need its support. It does not call one until raft has stepped down,
+// after 2H, because a slow leader must not depose itself. raft goes by the clock rather than by
+// ticks, which is why its timeouts are twice as long (RaftTimeout).
+//
+// "make steady" counts unnecessary elections. The "election called" log line shows the cause, how
+// long the silence lasted and the longest recent delay in this process.
+
 // We measure silence in ticks rather than elapsed time. On a busy machine, all the nodes can be
 // starved of CPU for hundreds of milliseconds, and going by the clock, each would then conclude
 // that the others had gone silent. A ticker simply drops the ticks it misses.

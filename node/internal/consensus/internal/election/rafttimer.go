@@ -13,7 +13,12 @@ import (
 //
 // raft restarts its timer when the election timeout changes, so we add a nanosecond each time. It
 // only notices the change when the heartbeat timeout is lowered (see Raft.ReloadConfig in v1.7.3),
-// so we raise that and lower it again. See DESIGN.md for why we can't just use a very long timeout.
+// so we raise that and lower it again.
+//
+// An infinite timer would make this unnecessary. However, the same timer also cleans up after a
+// failed transfer, and ends the candidacy of a voter whose term was won by a rival, which takes 2E
+// to 4E. Each case would need its own workaround, as large as this one. A bug in the first would
+// block all writes permanently, and the second could only work by deposing the winner.
 func (e *Elections) restartRaftTimer() {
 	if e.raft.State() != raft.Candidate || !e.mayStillWin() {
 		return

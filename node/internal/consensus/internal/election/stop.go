@@ -15,6 +15,12 @@ import (
 	"go.uber.org/zap"
 )
 
+// A leader that is shutting down keeps accepting writes until it has checked a successor's
+// connections. It then rejects new writes, waits for the outcome of those already in its log, and
+// transfers leadership. It exits once the new leader has committed an entry, or once all the other
+// voters have exited or are also stopping. Each of these waits has a timeout. A stopping node does
+// not accept leadership, so nodes that are shut down together do not wait for each other.
+
 const (
 	// stopTimeout limits the leadership transfer at shutdown. It leaves time to try a second target
 	// if the first one hangs.

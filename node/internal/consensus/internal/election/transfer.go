@@ -18,6 +18,12 @@ import (
 // Once a leadership transfer starts, raft rejects writes until the target takes over or the
 // election timeout expires. To keep that window short, we check the target beforehand, monitor it
 // during the transfer, and abort early if it fails.
+//
+// If the target has not won after 1.25H, or has exited, the leader calls an election itself. If
+// raft is too busy for that, raft times out the transfer after 2E. If the target has not even been
+// asked yet because its last entries are still unconfirmed, the leader waits another 1.25H, until
+// raft gives up. On slow disks, an election would block writes for much longer, and the leader
+// cannot tell slow disks from a target that has just gone silent.
 
 const (
 	// transferRetryDelay is the delay between attempts to find a target or to start a transfer.

@@ -1,5 +1,5 @@
 // Package forward lets any node submit a write and ensures that it is executed once, even if the leader
-// changes. DESIGN.md explains why this is safe.
+// changes. docs/internals/consensus.md explains why this is safe.
 package forward
 
 import (

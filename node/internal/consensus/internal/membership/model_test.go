@@ -208,8 +208,8 @@ func (w *world) start(m *machine) {
 }
 
 // isOlderCopy reports whether d is a copy whose original has since been restarted. The model
-// assumes that every machine learns of a start immediately; see DESIGN.md for the cases where that
-// isn't true.
+// assumes that every machine learns of a start immediately; see docs/internals/consensus.md for the
+// cases where that isn't true.
 func (w *world) isOlderCopy(d *directory) bool {
 	known := w.latestStarts[d.id]
 	return len(known) > 0 && (len(d.starts) < len(known) || d.starts[len(known)-1] != known[len(known)-1])

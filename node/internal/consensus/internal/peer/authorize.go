@@ -7,7 +7,7 @@ import (
 )
 
 // Sender classifies a message's sender by what it has proven. Values can be combined as a bit mask.
-// See DESIGN.md for the required proofs.
+// See docs/internals/consensus.md for the required proofs.
 type Sender uint8
 
 // Sender classes.

@@ -12,18 +12,19 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Every message must appear in the table in DESIGN.md, because that table drives
+// Every message must appear in the table in docs/internals/consensus.md, because that table drives
 // TestRaftPortEnforcesDocumentedPermissions.
 func TestDesignDocListsEveryPeerMessageType(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("DESIGN.md")
+	text, err := os.ReadFile("../../../../../docs/internals/consensus.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 
+	_, section, _ := strings.Cut(string(text), "\n## The Raft port\n")
 	for message := range permissions {
-		if !strings.Contains(string(text), "\n| `"+message+"` |") {
-			t.Errorf("the table in DESIGN.md has no row for %q", message)
+		if !strings.Contains(section, "\n| `"+message+"` |") {
+			t.Errorf("the table in docs/internals/consensus.md has no row for %q", message)
 		}
 	}
 }

@@ -21,6 +21,13 @@ import (
 // The pool runs only one handshake per member at a time. All callers share it, and it continues
 // even if they give up. Otherwise, a CPU-starved node would spend all its time on handshakes that
 // never finish.
+// Each step may take up to 10 s, unless the member restarts or changes its address. Only 32 pending
+// handshakes per address are allowed that long, and any more get 2 s per step.
+//
+// A caller's timeout never closes a connection. When a request has been waiting for 2 s, the port
+// sends an empty request on each spare connection and reuses the connection once it gets a reply.
+// This way, connections that a firewall has dropped cost only one timeout in total, and those that
+// survive a partition do not need a new handshake.
 
 const (
 	// targetSpares is the number of spare connections to keep per member. It covers a new leader's

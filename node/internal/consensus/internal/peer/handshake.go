@@ -17,6 +17,20 @@ import (
 	"go.uber.org/zap"
 )
 
+// A handshake response contains either the incarnations known to the accepting node
+// (incarnations.go) or, after a recovery, the fence (node/internal/consensus/fence.go). Information
+// only flows to the caller, because only the caller knows that it has reached a member at that
+// member's address. Before trusting the information, it asks the other nodes whether that member
+// has been removed. A fence also identifies the member at whose address the successor was found,
+// and the caller checks that member too. As a result, a member that missed a removal can only fence
+// itself. A joining node also receives the incarnations along with the key, but treats them only as
+// hints; see recordHints.
+//
+// A handshake includes only a directory's last 16 incarnations, so each side also asks for the ids
+// of the other side's incarnations that it knows about, however old they are. That is not possible
+// for a history received second-hand. If such a history does not reach back to what the caller
+// already knew, the caller keeps both and later checks the member's directory against both.
+
 // maxSlowHandshakes is the number of pending handshakes per address that are allowed
 // Port.StallTimeout for each step. Any more are limited to Config.Timeout, so that an
 // unauthenticated caller cannot tie up many connections for long. The limit is per address so that

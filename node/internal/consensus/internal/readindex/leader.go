@@ -20,8 +20,8 @@ const resendInterval = 20 * time.Millisecond
 // If a majority (counting this node) is still in our term, no newer leader can have committed
 // anything before the round started. It would have needed a vote from a node in that majority, and
 // that node would have moved to the newer term. The index therefore covers every write acknowledged
-// before the round. DESIGN.md explains why raft's VerifyLeader and applied index are not
-// sufficient.
+// before the round. docs/internals/consensus.md explains why raft's VerifyLeader and applied index
+// are not sufficient.
 type leader struct {
 	reader *Reader
 	client *peer.ReadIndexClient

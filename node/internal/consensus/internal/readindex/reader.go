@@ -1,6 +1,6 @@
 // Package readindex ensures that a read on any node sees all the writes that its consistency level
-// guarantees. It implements ReadIndex (Ongaro's thesis, 6.4); DESIGN.md explains how, and why that is
-// safe.
+// guarantees. It implements ReadIndex (Ongaro's thesis, 6.4); docs/internals/consensus.md explains
+// how, and why that is safe.
 //
 // The consistency levels are defined in package engine, which uses a Reader through consensus.Group.
 package readindex

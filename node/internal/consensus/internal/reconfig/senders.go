@@ -12,7 +12,7 @@ import (
 )
 
 // This file classifies other nodes by peer.Sender type. Package peer defines what each type is
-// allowed to send, and its DESIGN.md explains why.
+// allowed to send, and docs/internals/consensus.md explains why.
 
 // Excludes implements peer.Node. We only trust our own log while we are the leader or are following
 // a known member. Otherwise, the membership may have changed while we were out of contact.

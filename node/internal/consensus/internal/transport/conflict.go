@@ -29,6 +29,9 @@ import (
 // the leader has committed the conflicting entry, which means that a majority agrees with it.
 // Otherwise we reject the leader for the rest of its term and let the healthy nodes elect a new
 // one.
+//
+// Messages from earlier terms prove nothing. A follower does not serve linearizable reads until an
+// append from its leader has passed this check.
 
 // ErrConflict indicates that this node's history has diverged from the leader's.
 var ErrConflict = errors.New("the log conflicts with the leader's")

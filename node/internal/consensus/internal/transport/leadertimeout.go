@@ -11,8 +11,8 @@ import (
 // Every append and heartbeat announces a leader timeout. The follower promises not to support an
 // election for that long after receiving the message. Once a majority has responded, the leader
 // remains primary for the same duration, measured from when it sent the message. Since both sides
-// use the same value, the leader is free to change it with every message. See DESIGN.md in package
-// election for the rationale.
+// use the same value, the leader is free to change it with every message. The rationale is in
+// docs/internals/consensus.md.
 
 const (
 	// minLeaderTimeout is the leader timeout on a quiet network.

@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Transport wraps raft's network transport with additional checks and limits. See DESIGN.md for the
-// rationale.
+// Transport wraps raft's network transport with additional checks and limits. See
+// docs/internals/libraries.md for the rationale.
 type Transport struct {
 	*raft.NetworkTransport // provides the methods that need no extra checks
 
