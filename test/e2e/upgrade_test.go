@@ -136,6 +136,9 @@ func checkAddRejected(c *harness.Cluster, older []*harness.Process) {
 		if adminErr.Code != "old_versions" {
 			return err // on a busy machine, there may briefly be no leader
 		}
+		if strings.Contains(err.Error(), "is not responding") {
+			return err // a new leader has not heard from every member yet
+		}
 		if want := ": " + strings.Join(names, ", ") + "; "; !strings.Contains(err.Error(), want) {
 			c.T.Fatalf("adding n4 during the upgrade: got %v, want an error containing %q", err, want)
 		}

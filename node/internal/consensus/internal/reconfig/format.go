@@ -22,7 +22,7 @@ func (r *Reconfigurer) CheckFormat(format uint64) error {
 	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
-	blockers, _ := r.membersBlockingFormat(format)
+	blockers := r.membersBlockingFormat(format)
 	if len(blockers) == 0 { // upgradeFormat just hasn't run yet
 		return ErrOldVersions
 	}
@@ -31,16 +31,15 @@ func (r *Reconfigurer) CheckFormat(format uint64) error {
 
 // membersBlockingFormat returns a description of each member that is not known to support format.
 // That includes members that haven't responded to this leader recently, since their version is
-// unknown. allResponsive is false if there are any of those.
-func (r *Reconfigurer) membersBlockingFormat(format uint64) (blockers []string, allResponsive bool) {
+// unknown.
+func (r *Reconfigurer) membersBlockingFormat(format uint64) []string {
 	term := r.Replica.Raft.CurrentTerm()
-	allResponsive = true
+	var blockers []string
 	for _, m := range r.Replica.Members() {
 		id := raft.ServerID(m.ID)
 		switch {
 		case id == r.Replica.Self && kv.ReadableFormat >= format:
 		case id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat:
-			allResponsive = false
 			blockers = append(blockers, m.Name+" is not responding")
 		case id == r.Replica.Self || r.PeerProgress.ReadableFormat(id) < format:
 			blockers = append(blockers, m.Name+" is running an older version")
@@ -48,7 +47,7 @@ func (r *Reconfigurer) membersBlockingFormat(format uint64) (blockers []string, 
 	}
 
 	slices.Sort(blockers)
-	return blockers, allResponsive
+	return blockers
 }
 
 // upgradeFormat upgrades the state to the newest format that all members, including learners, can
@@ -69,7 +68,7 @@ func (r *Reconfigurer) upgradeFormat(ctx context.Context) {
 
 	next := uint64(kv.ReadableFormat)
 	for {
-		if blockers, _ := r.membersBlockingFormat(next); len(blockers) == 0 {
+		if blockers := r.membersBlockingFormat(next); len(blockers) == 0 {
 			break
 		}
 		next--

@@ -347,27 +347,16 @@ func (r *Reconfigurer) hasExpectedAddr(applicant membership.Server) bool {
 	return matchesSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
 }
 
-// setNameAllowed records in the log whether nodes may join under name. If some member can't read
-// that type of entry, it returns an error wrapping ErrOldVersions. Before giving up, it allows up
-// to a heartbeat timeout for members to respond and the format to be upgraded.
+// setNameAllowed records in the log whether nodes may join under name.
 func (r *Reconfigurer) setNameAllowed(ctx context.Context, name string, allowed bool) error {
-	start := clock.Now()
-	for {
-		res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
-		switch {
-		case err == nil && res.Status == kv.StatusFull:
-			return fmt.Errorf("%s: %w", name, ErrTooManyNames)
-		case !errors.Is(err, ErrOldVersions):
-			return err
-		}
-
-		r.CheckNow() // it may now be possible to upgrade the format
-		blockers, allResponsive := r.membersBlockingFormat(kv.OpMemberName.Introduced())
-		needsUpgrade := len(blockers) > 0 && allResponsive
-		if needsUpgrade || time.Since(start) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, leaderRetryDelay) {
-			return err
-		}
+	res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
+	if err != nil {
+		return err
 	}
+	if res.Status == kv.StatusFull {
+		return fmt.Errorf("%s: %w", name, ErrTooManyNames)
+	}
+	return nil
 }
 
 // An applicant is a node that has asked the leader to admit it or update its addresses.
