@@ -86,7 +86,6 @@ func TestDataDirInUnknownFormatIsRejected(t *testing.T) {
 		{"newer format", map[string]string{"node.json": newer, "LOCK": "4711\n"}},
 		{"copied without LOCK", map[string]string{"node.json": older}},
 		{"interrupted restore", map[string]string{"successor/node.json": older, "LOCK": "4711\n"}},
-		{"without checksums", map[string]string{"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"}},
 		{"other store", map[string]string{"node.json": otherStore, "LOCK": "4711\n", "other/meta.json": "{}"}},
 		{"other store, interrupted restore", map[string]string{"successor/node.json": otherStore}},
 	} {

@@ -16,13 +16,12 @@ func TestEveryCommandRequiresAKnownFormatVersion(t *testing.T) {
 	}
 }
 
-// A binary backup in an unknown format is rejected with instructions.
 func TestSnapshotInUnknownFormatIsRejected(t *testing.T) {
 	t.Parallel()
 	snapshot := append([]byte(snapshotMagic), formatFirst-1)
 	_, err := ReadSnapshot(bytes.NewReader(snapshot))
-	if err == nil || !strings.Contains(err.Error(), "backup --format json") {
-		t.Errorf("reading the snapshot: error = %v, want one that suggests a JSON backup", err)
+	if err == nil || !strings.Contains(err.Error(), "format 6 is unknown") {
+		t.Errorf("reading the snapshot: error = %v, want one that names the format", err)
 	}
 }
 

@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -69,11 +68,9 @@ func checkFormat(dir string) error {
 // peekIdentity returns the contents of an identity file, or the zero Identity if the file is missing
 // or damaged. Reporting the damage is left to Identify.
 func peekIdentity(dir, file string) Identity {
-	path := filepath.Join(dir, file)
 	var id Identity
-	if ReadJSON(dir, path, &id) != nil { // another format may have no checksum
-		raw, _ := os.ReadFile(path)
-		_ = json.Unmarshal(raw, &id)
+	if ReadJSON(dir, filepath.Join(dir, file), &id) != nil {
+		return Identity{}
 	}
 	return id
 }
