@@ -21,7 +21,7 @@ func TestFullLocalQueueDoesNotCountAsRetransmits(t *testing.T) {
 	if _, err := io.WriteString(ours, "request"); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "the kernel has tried again twice", func() bool { return tcpInfo(ours.Conn).Probes >= 2 })
+	harness.Until(t, "the kernel has tried again twice", func() bool { return TCPInfo(ours.Conn).Probes >= 2 })
 
 	if got := Retransmits(ours.Conn); got != 0 {
 		t.Errorf("Retransmits = %d, want 0", got)

@@ -1,8 +1,7 @@
 package tcpproxy
 
 import (
-	"net"
-
+	"github.com/dengine/dengine/internal/network/sock"
 	"golang.org/x/sys/unix"
 )
 
@@ -17,17 +16,14 @@ const maxRetransmits = 5
 // A backend that has fully closed its connection is indistinguishable from one that has half-closed
 // it, until it answers a keepalive probe with a reset.
 func (l *link) hasDeadPeer() bool {
-	server := tcpInfo(l.server)
-	reset := l.released && server.State == unix.BPF_TCP_CLOSE
-	return reset || max(tcpInfo(l.client).Retransmits, server.Retransmits) >= maxRetransmits
-}
+	if client := sock.TCPInfo(l.client); client != nil && client.Retransmits >= maxRetransmits {
+		return true
+	}
 
-// tcpInfo returns the kernel's TCP_INFO for c, or the zero value if c is closed.
-func tcpInfo(c *net.TCPConn) *unix.TCPInfo {
-	info := new(unix.TCPInfo)
-	raw, _ := c.SyscallConn() // fails only for a nil connection
-	_ = raw.Control(func(fd uintptr) {
-		info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) // file descriptors fit in an int
-	})
-	return info
+	server := sock.TCPInfo(l.server)
+	if server == nil {
+		return false
+	}
+	reset := l.released && server.State == unix.BPF_TCP_CLOSE
+	return reset || server.Retransmits >= maxRetransmits
 }
