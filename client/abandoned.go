@@ -69,7 +69,7 @@ func mergeSpans(a, b []keySpan) []keySpan {
 }
 
 // closeAbandoned makes sure that none of the pending writes can be executed after r, which writes
-// keys. It sets r's deadline if it has to wait. See "Abandoned writes" in DESIGN.md.
+// keys. It sets r's deadline if it has to wait. See "Abandoned writes" in docs/internals/clients.md.
 func (c *Client) closeAbandoned(ctx context.Context, r *request, pending []writeID, keys []keySpan) error {
 	if len(pending) == 0 {
 		return nil

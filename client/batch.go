@@ -26,7 +26,9 @@ const (
 )
 
 // batcher collects concurrent calls into batches. A client has one for reads and one for writes.
-// DESIGN.md describes the data flow and the failure modes.
+// docs/internals/clients.md describes the data flow and the failure modes. The list of calls is
+// guarded by the batcher's mutex until the batch closes. Results are written by the batch's
+// goroutine and read only after it closes done.
 type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests

@@ -5,6 +5,18 @@ import (
 	"time"
 )
 
+// Calls that cannot be batched would each open a connection during a stall, and a client close to
+// its CPU limit would then spend so long on TLS handshakes that its next calls timed out too. That
+// starts before any call has failed, so their limit always applies:
+//
+//   - Up to 64 per address and direction are in flight, and the rest wait in the client like those
+//     behind probes. A call stops counting after a second. Renewals, watches and long polls are
+//     exempt.
+//   - A call that has to wait keeps 300 ms for its attempt, or half of its time if that is less. In
+//     a backlog, every call would otherwise start just before its deadline, and lose its connection
+//     by timing out.
+//   - A wait that times out does not make the retry open a new connection.
+
 const (
 	// maxUnbatched is how many calls that cannot be batched are sent to one address at a time, in each
 	// direction. Each needs its own connection, and opening one costs many times as much as a call.

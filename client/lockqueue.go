@@ -7,7 +7,25 @@ import (
 )
 
 // This file contains the client's part in taking turns at a lock. None of it is needed for mutual
-// exclusion. DESIGN.md explains the rules.
+// exclusion. The Python client follows the same rules:
+//
+//   - The poll replaces the read before the put, and always carries the first ETag that the waiter
+//     saw, so a waiter that loses a race keeps its place.
+//   - A waiter that loses a race asks for twice the time that its put took. Asking for long turns
+//     from the start would make every dead waiter costly.
+//   - A Python client queues one waiter per lock at a time, because a process may have only 256
+//     file descriptors. Go raises that limit at startup.
+//   - A poll ends by the caller's deadline, because some proxies keep a request open after its
+//     client has hung up.
+//   - A free lock that has a queue is left to the queue, for up to 250 ms or a quarter of the
+//     call's time. Otherwise the last holder would usually win again. The client reads the key
+//     until it sees the next holder, so a call that does not wait never reports a free lock as
+//     held.
+//   - After reacquiring a lock for a second, a client goes through the queue once. A read reports
+//     only its own node's queue, so this is what lets in a waiter on another node. Calls that do
+//     not wait are exempt, and a new process, such as "dengine-node lock", remembers no earlier
+//     acquisitions. A loop of those can keep winning against a much slower waiter, but only if the
+//     two always use different nodes.
 
 const (
 	// maxYield is the longest that a client leaves a free lock to others. It first checks on them

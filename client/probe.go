@@ -16,7 +16,24 @@ const (
 )
 
 // probeGate limits what a busy client sends after a failure. A few calls are sent alone as probes,
-// and the rest wait until one of them is served. DESIGN.md explains why.
+// and the rest wait until one of them is served.
+//
+// Retrying every call alone would cost many times as much as the batches did, mostly in new
+// connections. A busy client would fall so far behind that its next batches were overdue too, and
+// it would never catch up. The gate applies to calls of a kind that can be batched:
+//
+//   - Up to 16 calls per address and direction are sent alone, as probes. A server holds them until
+//     it has a leader, and they can be withdrawn. A probe stops counting after 250 ms, because it
+//     may be stuck on a dead connection.
+//   - The other calls wait in the client, where they cost nothing and cannot be left in doubt. A
+//     wait that reaches the progress limit counts as an attempt that timed out without being sent.
+//   - When a probe is served, all waiting calls are batched and sent to the address that served it.
+//     A backlog therefore takes one more round trip, whereas a plain limit on retries would drain
+//     it at 16 calls per round trip.
+//
+// New calls pass through the gate too, from when the client gives up on an address, or a server
+// cannot execute a batch of writes, until a call is served again. Calls made during an outage can
+// therefore tell that they were never sent.
 type probeGate struct {
 	turns []semaphore
 

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Timeouts and retry limits. See DESIGN.md for the rationale.
+// Timeouts and retry limits. See docs/internals/clients.md for the rationale.
 const (
 	// pollWait is how long the server may block on a single long poll.
 	pollWait = 3 * time.Second

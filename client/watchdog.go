@@ -10,6 +10,25 @@ import (
 	"time"
 )
 
+// Withdrawing a write never decides an outcome by itself. A write is reported as not applied only
+// if each attempt either got no connection or received a complete rejection from the server. That
+// leaves these hazards in net/http:
+//
+//   - net/http resends requests when a reused connection breaks. A rejection of the second copy
+//     would then hide the fact that the first was executed. net/http only resends requests whose
+//     body is empty or can be rewound, so the client clears GetBody and gives every write a body: a
+//     DELETE carries {}, which nodes ignore, and an empty value goes in a transaction. This also
+//     stops proxies that are built on net/http, such as Caddy, from resending it.
+//   - The connection might already carry another request. net/http calls GotFirstResponseByte
+//     before it can return a connection to its pool. That hook and the withdrawal take the same
+//     mutex, and the hook disables the withdrawal. Only the default transport's connections are
+//     half-closed, because that transport never multiplexes requests.
+//   - A half-closed connection returns to the pool if the response does not say "Connection:
+//     close". The kernel sends nothing more on it, so the client marks it, and an attempt that gets
+//     a marked connection starts over without counting as sent or failed.
+//   - The request might be cut short. A write is withdrawn only after WroteRequest. If net/http had
+//     not flushed its buffer by then, the attempt fails and counts as possibly executed.
+
 const (
 	// A write is withdrawn when its attempt has a quarter of its time left, clamped to this range.
 	// Balancers check for withdrawals every 100 ms.
@@ -28,8 +47,7 @@ var errAttemptTimeout = errors.New("no response in time")
 
 // A watchdog cancels an attempt when it reaches its deadline or stops making progress. If the
 // attempt is a write, the watchdog withdraws it shortly beforehand by half-closing the connection.
-// A server that is still holding the write then drops it and responds with not-applied. See
-// DESIGN.md for why this is safe.
+// A server that is still holding the write then drops it and responds with not-applied.
 type watchdog struct {
 	cancel   context.CancelCauseFunc
 	deadline time.Time // zero means no deadline

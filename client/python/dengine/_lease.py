@@ -23,7 +23,7 @@ REPLACED_REASON = "the key expired or another client changed it"
 
 _OUTAGE_BACKOFF = 0.25  # delay before retrying a lock during an outage
 
-# These only serve to take turns at a lock, and are not needed for mutual exclusion. See client/DESIGN.md.
+# These only serve to take turns at a lock, and are not needed for mutual exclusion. See client/lockqueue.go.
 _MAX_YIELD = 0.25  # the longest that a client leaves a free lock to others
 _YIELD_BACKOFF = 0.004  # the initial delay before it checks on them
 _MAX_STREAK = 1.0  # how long a client may keep reacquiring a lock without going through its queue

@@ -1,4 +1,4 @@
-"""Series of idempotency keys, and their abandoned writes. See "Abandoned writes" in client/DESIGN.md.
+"""Series of idempotency keys, and their abandoned writes. See "Abandoned writes" in docs/internals/clients.md.
 
 The pool has no lock, because one would not survive a fork or gevent's patching. It relies on single operations
 on lists, sets and dicts being atomic.
