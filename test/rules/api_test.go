@@ -14,7 +14,7 @@ import (
 )
 
 // docs/reference must list every path and error code used by dengine-node and dengine-lb, and no
-// obsolete codes. Those that only the balancer sees are documented in httpapi/DESIGN.md instead.
+// obsolete codes. Those that only the balancer sees are documented in docs/internals/state.md instead.
 func TestErrorCodesAndAPIPathsAreDocumented(t *testing.T) {
 	t.Parallel()
 	doc := ""
@@ -22,7 +22,7 @@ func TestErrorCodesAndAPIPathsAreDocumented(t *testing.T) {
 		"../../docs/reference/api.md",
 		"../../docs/reference/admin-api.md",
 		"../../docs/reference/errors.md",
-		"../../node/internal/httpapi/DESIGN.md",
+		"../../docs/internals/state.md",
 	} {
 		text, err := os.ReadFile(file)
 		if err != nil {

@@ -15,7 +15,11 @@ import (
 
 // Clients that wait for the same lock form a queue on each node, so that a release wakes only one
 // of them. The queues only decide when a read returns, and never who gets the lock.
-// httpapi/DESIGN.md describes the data flow and the failure modes.
+// docs/internals/state.md describes the data flow and the failure modes.
+//
+// Each queue has one goroutine, which belongs to the engine.Node. The first waiter starts it, and
+// it exits when it finds the queue empty after a turn. Polls wait on their own connections'
+// goroutines.
 
 const (
 	// These bound Waiter.Claim.

@@ -22,7 +22,7 @@ var (
 type stamp struct{ rev, index uint64 }
 
 // A Position records how up to date a client's copy of a prefix is. The zero value represents an
-// empty copy. See "Changes" in DESIGN.md.
+// empty copy. See "Changes" in docs/internals/state.md.
 type Position struct {
 	base   stamp  // keys at or after next are at least this recent
 	round  stamp  // keys before next are at least this recent

@@ -1,7 +1,7 @@
 package kv
 
 // Quota limits the memory used by the state. It is replicated so that every node rejects the same
-// writes. The zero value means no limit. See "The quota" in DESIGN.md.
+// writes. The zero value means no limit. See "The quota" in docs/internals/state.md.
 type Quota struct {
 	MaxDataBytes uint64 // limit on Machine.DataBytes; see fitsQuota for the exceptions
 	Memory       uint64 // the smallest memory limit among the voters, in bytes

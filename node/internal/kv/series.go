@@ -7,7 +7,7 @@ import (
 
 // SeriesPrefix marks an idempotency key as part of a series. It is followed by "ID:NUMBER" or
 // "ID:NUMBER:TEXT", where NUMBER is a positive decimal integer and TEXT is arbitrary. Only the
-// record with the highest number is kept. See "Series of idempotency keys" in DESIGN.md.
+// record with the highest number is kept. See "Series of idempotency keys" in docs/internals/state.md.
 const SeriesPrefix = "dengine-series:"
 
 // ParseSeries splits key into the prefix shared by its series and its number within the series. If
