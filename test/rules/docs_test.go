@@ -36,7 +36,7 @@ var (
 // They either belong to other projects or refer to files created at run time.
 var externalNames = strings.Fields(`--data-binary --preload --timeout-graceful-shutdown post_fork EarlyHints MemoryMax dengine-nodes
 	--enable-threads --lazy-apps subPath file_server primary_start_timeout openapi-typescript
-	MonotonicLogStore lb/backendcount_test.go bench/results/chaos.jsonl bench/results/reads.some.json`)
+	MonotonicLogStore bench/results/chaos.jsonl bench/results/reads.some.json`)
 
 // repoIndex holds the project's Markdown files and everything that they can refer to.
 type repoIndex struct {
