@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -265,9 +266,7 @@ func TestRefusedBodyDoesNotReachAnotherUserOfTrustedProxy(t *testing.T) {
 func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
 	t.Parallel()
 	var backend carelessBackend
-	cfg := serviceConfig(t, rawBackend(t, backend.serve))
-	lb.Tune(&cfg).BackendIdleTimeout = time.Hour
-	bal := startBalancer(t, cfg)
+	bal := startBalancer(t, serviceConfig(t, rawBackend(t, backend.serve)))
 
 	conn := dial(t, bal.Addr())
 	r := bufio.NewReader(conn)
@@ -279,6 +278,25 @@ func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
 
 	_ = conn.Close()
 	eventually(t, "the backend connection to close", func() bool { return backend.closed.Load() == 1 })
+}
+
+func TestIdleClientsDoNotUseUpBackendsWorkers(t *testing.T) {
+	t.Parallel()
+	var worker sync.Mutex
+	cfg := serviceConfig(t, rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		worker.Lock()
+		defer worker.Unlock()
+		for _, _, err := readRequest(r); err == nil; _, _, err = readRequest(r) {
+			_, _ = io.WriteString(c, homePage)
+		}
+	}))
+	lb.Tune(&cfg).PrivateIdleTimeout = time.Millisecond
+	lb.Tune(&cfg).BackendIdleTimeout = time.Hour
+	bal := startBalancer(t, cfg)
+
+	for range 3 {
+		wantOK(t, do(t, client(t), "POST", bal.url("/"), "a"), "home")
+	}
 }
 
 // The backend's idle timeout expires just as each connection's second request arrives.

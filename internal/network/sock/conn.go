@@ -128,6 +128,22 @@ func (c *Conn) CloseRead() error { return c.Conn.(halfCloser).CloseRead() }
 // CloseWrite shuts down the write side of the connection.
 func (c *Conn) CloseWrite() error { return c.Conn.(halfCloser).CloseWrite() }
 
+// CloseAndFreePort closes a TCP connection without leaving its port in TIME_WAIT for a minute. It sends an
+// RST right after the FIN, so the peer still reads io.EOF. If any data has yet to be delivered, it closes
+// the connection as usual. goodbye, if not nil, is called first to send a last message that may get lost.
+func (c *Conn) CloseAndFreePort(goodbye func() error) {
+	if !isDelivered(c.Conn) {
+		_ = c.Close()
+		return
+	}
+
+	if goodbye != nil {
+		_ = goodbye() // the connection may already be closed
+	}
+	_ = c.CloseWrite()
+	c.Reset()
+}
+
 // Reset closes a TCP connection with an RST, so that the peer sees an error instead of io.EOF.
 func (c *Conn) Reset() {
 	if tcp, ok := c.Conn.(*net.TCPConn); ok {

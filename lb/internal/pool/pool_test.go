@@ -32,7 +32,7 @@ func idleBackend(t *testing.T) string {
 
 // testLimits returns limits that allow the given number of connections, all of which may be idle.
 func testLimits(conns int) Limits {
-	return Limits{Open: conns, Idle: conns, IdleTimeout: time.Minute, BufferSize: 4096}
+	return Limits{Open: conns, Idle: conns, IdleTimeout: time.Minute, PrivateIdleTimeout: time.Hour, BufferSize: 4096}
 }
 
 func newTestPool(addr string, limits Limits) *Pool {

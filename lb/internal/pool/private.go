@@ -1,9 +1,13 @@
 package pool
 
-import "time"
+import (
+	"crypto/tls"
+	"time"
+)
 
 // A private connection may hold the remains of a request, so it is reused only by the client connection
-// that sent that request. While it is idle, it is closed if another request needs its slot.
+// that sent that request. It stays idle only briefly, because it may occupy one of the backend's workers, and
+// not at all if another request needs its slot.
 
 // An Owner identifies a client connection. It must be comparable.
 type Owner any
@@ -28,7 +32,40 @@ func (p *Pool) keepPrivate(conn *Conn) {
 	p.closePrivate(conn.Owner) // a client connection has one request at a time
 	conn.idleSince = time.Now()
 	p.private[conn.Owner] = conn
+	p.scheduleExpiry()
 	p.startDials() // a waiter may need the slot
+}
+
+// scheduleExpiry makes sure that expirePrivate runs while there are idle private connections. p.mu must be
+// held.
+func (p *Pool) scheduleExpiry() {
+	if p.privateTimer == nil && len(p.private) > 0 {
+		p.privateTimer = time.AfterFunc(p.limits.PrivateIdleTimeout, p.expirePrivate)
+	}
+}
+
+// expirePrivate closes the private connections that have been idle for too long.
+func (p *Pool) expirePrivate() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	for owner, conn := range p.private {
+		if time.Since(conn.idleSince) >= p.limits.PrivateIdleTimeout {
+			p.closePrivate(owner)
+		}
+	}
+	p.privateTimer = nil
+	p.scheduleExpiry()
+}
+
+// closePrivate closes a private connection. Clients without keep-alive use one for each request, so if they
+// lingered in TIME_WAIT, we would run out of ports at about 470 requests a second.
+func (c *Conn) closePrivate() {
+	var goodbye func() error
+	if stream, ok := c.stream.(*tls.Conn); ok && !c.idleSince.IsZero() { // see closeConn
+		goodbye = stream.CloseWrite
+	}
+	c.CloseAndFreePort(goodbye)
 }
 
 // takePrivate returns owner's idle connection, or nil if it has none. p.mu must be held.

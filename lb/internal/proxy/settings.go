@@ -49,6 +49,9 @@ type Settings struct {
 	BackendIdleConns   int           // maximum idle connections per backend
 	BackendIdleTimeout time.Duration // how long an idle connection is kept open
 
+	// PrivateIdleTimeout replaces BackendIdleTimeout for a connection that only one client may reuse.
+	PrivateIdleTimeout time.Duration
+
 	// AssumedIdleTimeout is how soon a backend may close an idle connection if it does not say. The
 	// shortest default that we know of is gunicorn's 2 s.
 	AssumedIdleTimeout time.Duration
