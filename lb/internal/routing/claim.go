@@ -20,14 +20,15 @@ import (
 func (be *Backend) updateClaim(o healthcheck.Observation) {
 	if !o.Report.Primary && reportsRole(o) {
 		be.claim = 0
-		be.claimingSince = time.Time{}
+		be.promotedAt = time.Time{}
 		be.hasRoles = true
-	}
-	if o.Report.Primary && be.claimingSince.IsZero() {
-		be.claimingSince = time.Now()
 	}
 
 	last := be.observation
+	if o.Report.Primary && !last.Report.Primary && reportsRole(last) {
+		be.promotedAt = time.Now()
+	}
+
 	wentDown := last.Up && !reportsRole(o) // a replica fails its check when it loses its primary
 	appearedAsPrimary := o.Report.Primary && !reportsRole(last)
 	switch {
@@ -44,14 +45,14 @@ func reportsRole(o healthcheck.Observation) bool {
 }
 
 // IsFrozenAndReplaced reports whether be's checks are timing out and the leader is another backend that
-// began to claim the lead after t, when be was still the leader. An older claim proves nothing: it also wins
-// while a single-threaded leader is too busy to answer its checks.
+// was promoted after t, when be was still the leader. Any other claim proves nothing: it also wins while a
+// single-threaded leader is too busy to answer its checks.
 func (v *View) IsFrozenAndReplaced(be *Backend, t time.Time) bool {
 	i := slices.IndexFunc(v.Nodes, func(n Node) bool { return n.Backend == be })
 	if i < 0 || v.LeaderIndex < 0 || v.LeaderIndex == i {
 		return false
 	}
-	return v.Nodes[i].timedOut && v.Nodes[v.LeaderIndex].claimingSince.After(t)
+	return v.Nodes[i].timedOut && v.Nodes[v.LeaderIndex].promotedAt.After(t)
 }
 
 // isTimeout reports whether a check failed because the backend, or its whole host, was silent. A server
