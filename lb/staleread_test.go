@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -91,6 +92,33 @@ func TestRefusedEventualReadWaitsForReadyNode(t *testing.T) {
 	wantOK(t, await(t, pending), "n1")
 	wantEqual(t, "attempts on n1", nodes[0].hits.Load(), 2)
 	wantEqual(t, "attempts on n2", nodes[1].hits.Load(), 1)
+}
+
+func TestEventualReadLeavesFrozenSurvivor(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "n1")
+	n.loseMajority()
+	var frozen atomic.Bool
+	n.setHandler(func(*fasthttp.RequestCtx) {
+		frozen.Store(true)
+		<-t.Context().Done()
+	})
+	checks := &healthcheck.Handler{Source: n, Done: t.Context().Done()}
+	n.health = startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+		if frozen.Load() {
+			_ = ctx.Conn().Close()
+			return
+		}
+		checks.Serve(ctx)
+	}}, nil)
+
+	cfg := config(n)
+	cfg.HoldTimeout = 20 * time.Millisecond
+	bal := startBalancer(t, cfg)
+	bal.waitForChecks(t)
+
+	wantError(t, do(t, client(t), "GET", bal.url("/kv/a?consistency=eventual"), ""), http.StatusServiceUnavailable, "no_backend")
+	wantEqual(t, "attempts", n.hits.Load(), 1)
 }
 
 func TestEventualReadAvoidsNodeThatLacksTokens(t *testing.T) {

@@ -176,13 +176,15 @@ func (p *readPolicy) Abandon(pending upstream.Pending) error {
 // checkBackend returns an error if a read that is pending on a node should fail over.
 func (p *readPolicy) checkBackend(pending upstream.Pending) error {
 	backend := pending.Backend
+
+	// A stale read leaves a frozen node even if there is no other, so that the hold timeout applies to it.
 	view := pending.View
 	if p.needsStaleReader(view) {
 		view = view.ForStaleReads()
 	}
 
 	read := retry.PendingRead{
-		Unusable:       view.ShouldMoveRead(backend),
+		Unusable:       view.ShouldMoveRead(backend) || (p.isStaleAttempt && backend.UnresponsiveFor(0)),
 		Receiving:      pending.Receiving,
 		HasAlternative: p.hasOtherReader(pending.View),
 		Age:            pending.Age,
