@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file reads and writes the journal's records. DESIGN.md describes their format.
+// This file reads and writes the journal's records. docs/internals/state.md describes their format.
 
 // journalFileName is the journal's file name within the data directory.
 const journalFileName = datadir.JournalFile

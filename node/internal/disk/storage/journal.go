@@ -15,7 +15,7 @@ import (
 )
 
 // This file decides when the log uses its journal, and when the journal is checkpointed. See
-// raftlog/DESIGN.md.
+// docs/internals/state.md.
 
 const opCheckpoint = "checkpoint the log's journal"
 
