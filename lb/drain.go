@@ -9,6 +9,49 @@ import (
 	"go.uber.org/zap"
 )
 
+// "systemctl restart" starts the new process only after the old one has exited. systemd keeps the
+// listening sockets open in between (program.Sockets), so connections are not refused, but they
+// queue from the moment the old process stops accepting until the new one is running. To keep that
+// gap short, the old process stops accepting as late as possible. After SIGTERM under systemd
+// (Balancer.ExpectSuccessor):
+//
+//  1. It passes its sockets to systemd, fails /readyz and keeps accepting. Each response closes its
+//     connection, so a connection is only as old as its request. Pending long polls are answered.
+//  2. It waits until every connection is less than a second old, and younger than a tenth of the
+//     time since the signal. At that point all earlier requests have completed, and a long one has
+//     probably not started. The drain timeout bounds this wait. Tunnels are ignored because they
+//     rarely close.
+//  3. It stops accepting and waits up to one more second for those last connections, which usually
+//     finish within milliseconds. If a backend is processing a complete write that arrived during
+//     the drain, it waits up to three seconds instead, because aborting a write leaves its outcome
+//     unknown.
+//  4. It closes the remaining connections and exits. The admin port accepts connections until then.
+//
+// New connections wait only for steps 3 and 4 and for the next process to start. This needs no
+// extra goroutine: Run performs the steps and polls the connection tables.
+//
+// A process cannot tell a restart from a stop, so "systemctl stop" follows the same steps. Without
+// systemd, the ports are closed first so that another process can bind them.
+//
+// Why not overlap the processes, as HAProxy does? cloudflare/tableflip passes the sockets to a
+// child process, but systemd kills that child during a restart. The library would therefore add a
+// second upgrade mechanism, with its own command, rather than replace systemd's socket store. We
+// accept two known limits that overlapping would remove:
+//
+//   - A write that takes more than three seconds, or any other request that takes more than one,
+//     can be aborted before its drain timeout expires. This happens if it starts just before step
+//     3, which is likely only under a constant stream of long requests.
+//   - If the new program fails to start, the old one has already exited. The new one removes the
+//     sockets from the store before it reads its settings, so clients are refused rather than left
+//     waiting.
+//
+// "POST /drain" only makes /readyz fail and closes each connection after its response. The ports
+// stay open because an upstream load balancer needs a few health checks to notice.
+//
+// In a pod, the drain starts 5 s after SIGTERM because the Service takes a while to remove the pod.
+// The delay is fixed, since a lull in new connections does not mean that no more will arrive. The
+// admin port closes last so that operators can watch the drain.
+
 // ErrDrain indicates that requests were still in flight when Run returned.
 var ErrDrain = errors.New("requests were still in flight when the drain timeout expired")
 
@@ -66,8 +109,7 @@ func (b *Balancer) drain() error {
 }
 
 // handOver accepts connections until only short requests are in flight or ctx is done. It then
-// closes the ports and waits for the short requests and the last writes. See DESIGN.md for the
-// rationale.
+// closes the ports and waits for the short requests and the last writes.
 func (b *Balancer) handOver(ctx context.Context) {
 	start := time.Now()
 	b.waitForConns(ctx, func(opened time.Time) bool {

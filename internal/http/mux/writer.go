@@ -1,7 +1,7 @@
 // Package mux implements both ends of a connection that carries many concurrent requests from a
 // balancer to a node. Each request travels in a frame (see package protocol), and one system call
 // sends many frames. No request waits for a timer: one of the callers that have queued a frame sends
-// the whole queue. "Muxes" in lb/DESIGN.md says which requests use a mux.
+// the whole queue. docs/internals/balancer.md says which requests use a mux.
 package mux
 
 import (

@@ -2,6 +2,32 @@
 // nodes' progress and the last few minutes of traffic. Each viewer receives this history and
 // subsequent updates over one event stream. The page's buttons send commands to the launcher that
 // runs the nodes, if there is one.
+//
+// One goroutine takes a sample every second and keeps five minutes of history. It requests reports
+// from the nodes only while someone is watching. A viewer that falls behind is disconnected, and
+// its browser reconnects.
+//
+// Hidden tabs close their event stream, because browsers allow only six connections to an address.
+// A tab reloads the history when it is shown again. Six pages that are all visible at once still
+// block the buttons.
+//
+// The page shows only what it knows. The browser draws everything from the latest state, which
+// expires after 3 s of silence, because a hung balancer causes no error. A balancer that was itself
+// stalled marks its states as outdated for a second while it checks the nodes, and does not time a
+// failover that it missed. Under dengine-up, the page also polls the launcher, since health checks
+// cannot tell a paused node from a dead one.
+//
+// The failover card covers the current or last period without a leader, even if the same leader
+// returned. The balancer keeps its totals apart from the five minutes of history. It cannot tell a
+// client that gave up from one that retried, as ours do, so the card counts both as attempts rather
+// than failed requests. It ignores cancelled long polls and streamed responses.
+//
+// For the buttons, dengine-up passes its control socket and a token to dengine-lb in the
+// environment, which other users cannot read. The page's URL carries the token in the fragment,
+// which browsers never send. Because any website can make a browser send requests to this port, a
+// command requires the token, the page's own Origin and a loopback Host. An attacker could point
+// any other name at this machine (DNS rebinding). A command also carries the time of the state on
+// screen and expires with it, so a hung balancer does not run it on resuming.
 package livepage
 
 import (

@@ -11,9 +11,22 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// Other services have no terms, so the order of their claims decides between two primaries. The later
-// claim usually comes from a promotion, but it can also come from a server that has restarted with a
-// role that it no longer has. DESIGN.md explains how we tell the two apart.
+// Other services have no terms. If two backends claim to be the primary, the later claim wins,
+// since it usually comes from a promotion. There are two exceptions, because writes to a former
+// primary are discarded when it is demoted:
+//
+//   - An unresponsive backend keeps its old claim, so a former primary that resumes after a pause
+//     does not win.
+//   - A server can restart with a role that it no longer has, as Redis does until Sentinel demotes
+//     it. A backend's claim therefore waits while another primary is passing its checks, if the
+//     backend has been the primary or gone from up to unreachable since its replica path last
+//     succeeded, or if it goes straight from unreachable to primary. Without a replica path, a real
+//     second promotion looks the same, and takes effect only once the old primary steps down or
+//     fails its checks.
+//
+// The loser receives no reads either, because it does not see the winner's writes. The exception is
+// a service with a replica path whose backends have only ever claimed the lead, as with a catch-all
+// route. None of them is known to be superseded, so they share the reads.
 
 // updateClaim updates the backend's claim state for a new observation, which has not been stored yet.
 // Registry.mu must be held.

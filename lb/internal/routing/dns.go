@@ -9,7 +9,14 @@ import (
 	"time"
 )
 
-// The rules in this file are explained under "Names" in lb/DESIGN.md.
+// Host names are resolved in the background, so requests never wait for DNS. Each address becomes a
+// separate backend, because checks and requests must reach the same instance. If the name server
+// fails, the known addresses are kept. If the name no longer exists, an address is kept only until
+// it fails a check, because it may be reassigned to an unrelated host.
+//
+// With dengine nodes, a shared name such as a Kubernetes Service is used only to discover the
+// members, and requests go to the members' own addresses. The balancer keeps polling the shared
+// name in case all members move.
 
 // A dnsEntry holds the known addresses for a configured host name.
 type dnsEntry struct {

@@ -10,7 +10,15 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// The rules in this file are explained under "Nodes without tokens" in lb/DESIGN.md.
+// Only the nodes check clients' tokens. A balancer with a tokens file therefore takes a node
+// without one out of rotation, unless the file's anonymous line grants everything that the node
+// serves: all keys unless its /kv is closed, and all routes if it has any.
+//
+// A report's tokens field cannot settle this alone, because it is also false for a file with a
+// generous anonymous line. The nodes still have that line when the balancer is the first to load a
+// file without it, and no request may fail then. So if the field is false, the balancer sends a
+// read with a made-up token, which every node with a file rejects. The answer holds for one epoch
+// of the node's reports, and requests are held until it arrives.
 
 // protection says what stands between a node's data and a client without a token.
 type protection uint8
