@@ -158,7 +158,9 @@ func hijack(w http.ResponseWriter) io.Writer {
 // A proxy uses one connection for many clients.
 func TestRevocationSparesConnectionWhoseRequestIsOver(t *testing.T) {
 	t.Parallel()
-	n := startTokenNode(t, func(s *server.Server) { s.Routes.Handle("/", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) })
+	n := startTokenNode(t, func(s *server.Server) {
+		s.Routes.Handle("/", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	})
 	conn := clustertest.Dial(t, n.Addr())
 	get := func(token string) int {
 		sendHead(t, conn, "GET / HTTP/1.1", token)
