@@ -222,11 +222,11 @@ func TestPlainHAProxyIsNotStartedBeforeElection(t *testing.T) {
 func TestUsersStateExistingPreventsNewCluster(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)
-	s.up("--lb none --data-dir data")
-	s.run(0, `dengine-up down && mv data unmounted && echo 'initial_cluster_state = "existing"' >node.toml`)
+	start := fmt.Sprint(startKept, " --lb none --port-offset ", harness.LauncherOffset(t))
+	s.run(0, `echo 'initial_cluster_state = "existing"' >node.toml`)
 
-	s.expect(1, "DENGINE_INITIAL_CLUSTER_STATE=existing "+startKept+" --lb none", "have all lost their data")
-	s.expect(1, startKept+" --lb none --node-arg=--config=$PWD/node.toml", "have all lost their data")
+	s.expect(1, "DENGINE_INITIAL_CLUSTER_STATE=existing "+start, "have all lost their data")
+	s.expect(1, start+" --node-arg=--config=$PWD/node.toml", "have all lost their data")
 }
 
 func TestEmptiedClusterIsNotReplacedByNewOne(t *testing.T) {
