@@ -208,8 +208,8 @@ func TestRevocationEndsWaitForLock(t *testing.T) {
 
 	conn := clustertest.Dial(t, n.Addr())
 	sendHead(t, conn, "GET /kv/lock?wait=25s&queue=20ms HTTP/1.1", n.revoked, "If-None-Match: "+first)
-	harness.Until(t, "the poll to pass its second check", func() bool {
-		return strings.Contains(n.Do("GET", n.Health("/metrics"), "").Body, `dengine_token_checks_total{token="revoked"} 2`)
+	harness.Until(t, "the poll to be authorized", func() bool {
+		return strings.Contains(n.Do("GET", n.Health("/metrics"), "").Body, `dengine_token_checks_total{token="revoked"} 1`)
 	})
 	n.revoke()
 
