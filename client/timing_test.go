@@ -32,6 +32,7 @@ func respond(status int, body string) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	w.Header().Set("Dengine-Index", "7")
 	w.Header().Set("ETag", `"7"`)
+	w.Header().Set("Content-Type", "application/octet-stream")
 	w.WriteHeader(status)
 	_, _ = w.WriteString(body)
 	return w.Result(), nil
