@@ -18,17 +18,25 @@ type Server struct {
 	out     *writer
 	serve   func(*Batch) bool
 	serving sync.WaitGroup
+	next    chan *Batch // to the spare goroutine; closed once no more batches will arrive
 
 	mu      sync.Mutex
 	busy    [protocol.MaxStreams]bool // whether each stream has an unanswered request
 	batches int                       // number of batches being served
 	closing bool
+	spare   bool // a goroutine has finished its batch and is waiting on next
 }
 
-// NewServer returns a Server for c. It calls serve in a new goroutine for each Batch. serve must
+// NewServer returns a Server for c. It calls serve concurrently for each Batch. serve must
 // respond to every request in the batch, and can return false to close the connection.
 func NewServer(c net.Conn, writeTimeout time.Duration, serve func(*Batch) bool) *Server {
-	return &Server{conn: c, client: connlimit.ClientFor(c), out: newWriter(c, writeTimeout), serve: serve}
+	return &Server{
+		conn:   c,
+		client: connlimit.ClientFor(c),
+		out:    newWriter(c, writeTimeout),
+		serve:  serve,
+		next:   make(chan *Batch, 1),
+	}
 }
 
 // A Batch is a group of requests that arrived together. Serving them as a group is much cheaper,
@@ -93,6 +101,7 @@ func (s *Server) Run() {
 	}
 
 	_ = s.conn.Close()
+	close(s.next)
 	s.serving.Wait()
 }
 
@@ -111,7 +120,8 @@ func (s *Server) markBusy(stream uint32) bool {
 	return !wasBusy
 }
 
-// start serves a batch in a new goroutine.
+// start serves a batch in another goroutine. It reuses the spare one if there is any, because growing
+// a new goroutine's stack costs as much as several requests.
 func (s *Server) start(b *Batch) {
 	if s.client != nil {
 		// A mux always counts as idle so that it can be evicted. Otherwise, clients could use muxes
@@ -121,21 +131,38 @@ func (s *Server) start(b *Batch) {
 
 	s.mu.Lock()
 	s.batches++
+	hadSpare := s.spare
+	s.spare = false
 	s.mu.Unlock()
 
+	if hadSpare {
+		s.next <- b
+		return
+	}
 	s.serving.Go(func() {
-		ok := s.serve(b)
-		batchPool.Put(b)
-		s.out.flush(math.MaxInt) // don't hand off to another goroutine, since we may close the connection below
-
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.batches--
-		finished := s.closing && s.batches == 0
-		if finished || !ok {
-			_ = s.conn.Close()
+		for b != nil && s.run(b) {
+			b = <-s.next
 		}
 	})
+}
+
+// run serves a batch, and reports whether the calling goroutine has become the spare one.
+func (s *Server) run(b *Batch) (isSpare bool) {
+	ok := s.serve(b)
+	batchPool.Put(b)
+	s.out.flush(math.MaxInt) // don't hand off to another goroutine, since we may close the connection below
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.batches--
+	finished := s.closing && s.batches == 0
+	if finished || !ok {
+		_ = s.conn.Close()
+	}
+
+	isSpare = !s.spare
+	s.spare = true
+	return isSpare
 }
 
 // Close closes the connection once all received requests have been answered. It does not block;
