@@ -20,7 +20,7 @@ const outageBackoff = 250 * time.Millisecond
 var errLeaseLost = errors.New("the key expired or another client changed it")
 
 // A lease is a key with a TTL that this client writes, renews and deletes. Locks and registrations
-// are built on it. Its writes are safe to retry without an Idempotency-Key, so they keep working
+// are built on it. None of its writes depends on an Idempotency-Key, so they keep working
 // when the deduplication table is full.
 type lease struct {
 	client     *Client
@@ -164,11 +164,34 @@ func (l *lease) renew(ctx context.Context) error {
 	}
 }
 
-// remove deletes the key if we still own it, and returns errLeaseLost otherwise. It reads the key
-// first, because a retried delete fails the same way whether we lost the key or just the first
-// response. If the read fails, owned is false.
+// remove deletes the key if we still own it, and returns errLeaseLost otherwise. If it cannot find out,
+// owned is false.
+//
+// A retried delete fails its condition whether we lost the key or just the first response. An
+// idempotency key tells the two apart, and so does reading first, which takes another round trip.
 func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 	deadline := time.Now().Add(l.cleanupTimeout())
+	if l.inDoubt {
+		return l.readAndRemove(ctx, deadline)
+	}
+
+	r, pool := l.newRequest(deadline), l.client.pool
+	r.id, _ = pool.begin(nil, nil)
+	r.batcher, r.idempotencyKey, r.failsIfTableFull = l.client.writes, r.id.newKey(), true
+	_, err = l.client.transact(ctx, r, If(l.key, l.etag), Delete(l.key))
+	pool.release(r.id)
+
+	switch {
+	case errors.Is(err, ErrConditionFailed):
+		return false, errLeaseLost
+	case err == nil, errors.Is(err, ErrUnavailable), errors.Is(err, ErrOutcomeUnknown):
+		return err == nil, err
+	}
+	return l.readAndRemove(ctx, deadline) // the rejection may concern only the idempotency key
+}
+
+// readAndRemove is like remove, but needs neither our ETag nor room in the deduplication table.
+func (l *lease) readAndRemove(ctx context.Context, deadline time.Time) (owned bool, err error) {
 	it, _, err := l.get(ctx, deadline)
 	if err != nil {
 		return false, err

@@ -61,6 +61,11 @@ func TestBatchedLockWorksWithFullDeduplicationTable(t *testing.T) {
 			return
 		}
 		w.Header().Set("Dengine-Outcome", "not-applied")
+		if !isBatch(r) {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			_, _ = io.WriteString(w, `{"error":"deduplication_full"}`)
+			return
+		}
 		_, _ = io.WriteString(w, `{"results":[{"status":503,"body":{"error":"deduplication_full"}}]}`)
 	}))
 	defer full.Close()

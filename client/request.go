@@ -48,6 +48,8 @@ type request struct {
 	id             writeID // the source of idempotencyKey or batchKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
+	failsIfTableFull bool // don't wait for room in the deduplication table
+
 	// Timeout settings. Defaults are applied by withTimeouts.
 	wait             time.Duration // how long a long poll may block on the server
 	deadline         time.Time     // covers all attempts; defaults to the client's timeout
