@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/prometheus/procfs"
 	"go.uber.org/zap"
 )
 
@@ -229,17 +231,16 @@ func TestLauncherFailsIfNodeExitsDuringStartup(t *testing.T) {
 func findProcesses(t *testing.T, program string, offset int) []int {
 	t.Helper()
 	var out []int
-	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
-	if err != nil {
+	procs, err := procfs.AllProcs()
+	if err != nil && runtime.GOOS == "linux" {
 		t.Fatal(err)
 	}
 
 	raftAddr := fmt.Sprintf("127.0.0.1:%d", 9081+offset)
-	for _, f := range files {
-		line, err := os.ReadFile(f)
-		if err == nil && strings.HasPrefix(string(line), program+"\x00") && strings.Contains(string(line), raftAddr) {
-			pid, _ := strconv.Atoi(strings.Split(f, "/")[2])
-			out = append(out, pid)
+	for _, proc := range procs {
+		args, _ := proc.CmdLine() // fails if the process has just exited
+		if len(args) > 0 && args[0] == program && strings.Contains(strings.Join(args, " "), raftAddr) {
+			out = append(out, proc.PID)
 		}
 	}
 	return out

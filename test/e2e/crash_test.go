@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,6 +11,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/prometheus/procfs"
 )
 
 // crashCounts returns the total number of suspected crashes and crash-triggered elections on the
@@ -199,19 +198,18 @@ func pause(t *testing.T, p *harness.Process) {
 
 // checkStopped returns an error unless all of p's threads are stopped.
 func checkStopped(p *harness.Process) error {
-	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.PID()))
+	threads, err := procfs.AllThreads(p.PID())
 	if err != nil || len(threads) == 0 {
 		return fmt.Errorf("%s has no threads: %w", p.Name, err)
 	}
 
 	for _, thread := range threads {
-		b, err := os.ReadFile(thread)
+		stat, err := thread.Stat()
 		if err != nil {
 			return err
 		}
-		_, rest, _ := strings.Cut(string(b), ") ") // the state follows the command name
-		if !strings.HasPrefix(rest, "T") {
-			return fmt.Errorf("a thread is in state %.1s", rest)
+		if stat.State != "T" {
+			return fmt.Errorf("a thread is in state %s", stat.State)
 		}
 	}
 	return nil

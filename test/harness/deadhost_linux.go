@@ -3,9 +3,8 @@ package harness
 import (
 	"errors"
 	"fmt"
-	"os"
-	"strconv"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -18,7 +17,11 @@ func (p *Process) blackholeSockets() error {
 		return fmt.Errorf("wait for process to stop: %w", err)
 	}
 
-	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+	proc, err := procfs.NewProc(pid)
+	if err != nil {
+		return err
+	}
+	targetFDs, err := proc.FileDescriptors()
 	if err != nil {
 		return err
 	}
@@ -30,9 +33,8 @@ func (p *Process) blackholeSockets() error {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, file := range files {
-		targetFD, _ := strconv.Atoi(file.Name()) // entries are always numeric
-		fd, err := unix.PidfdGetfd(pidfd, targetFD, 0)
+	for _, targetFD := range targetFDs {
+		fd, err := unix.PidfdGetfd(pidfd, int(targetFD), 0)
 		if err != nil {
 			return fmt.Errorf("copy descriptor %d: %w", targetFD, err)
 		}

@@ -1,13 +1,13 @@
 package harness
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -19,12 +19,12 @@ func childAttr() *syscall.SysProcAttr {
 
 // exited reports whether a process is gone, or is a zombie with no running threads.
 func exited(pid int) bool {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	proc, err := procfs.NewProc(pid)
 	if err != nil {
 		return true
 	}
-	zombie := bytes.Contains(status, []byte("\nState:\tZ"))
-	return zombie && bytes.Contains(status, []byte("\nThreads:\t1\n"))
+	stat, err := proc.Stat()
+	return err != nil || (stat.State == "Z" && stat.NumThreads == 1)
 }
 
 // unshareMounts moves the calling thread to a private mount namespace.

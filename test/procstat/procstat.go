@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
+	"github.com/prometheus/procfs/blockdevice"
 	"golang.org/x/sys/unix"
 )
 
@@ -111,39 +113,25 @@ func (m Meter) Measure(fn func()) (Usage, error) {
 	return after.since(before), nil
 }
 
-// MachineTime is the total CPU time across all cores since boot, in clock ticks. It is zero if
+// MachineTime is the total CPU time across all cores since boot, in seconds. It is zero if
 // /proc/stat cannot be read.
-type MachineTime struct{ total, idle, stolen uint64 }
+type MachineTime struct{ total, idle, stolen float64 }
 
-// ReadMachineTime returns the current MachineTime. It uses the user, nice, system, idle, iowait,
-// irq, softirq and steal fields from proc_stat(5). Guest time is already included in user and nice.
-func ReadMachineTime() (t MachineTime) {
-	const idle, iowait, steal, numFields = 3, 4, 7, 8
-	b, err := os.ReadFile("/proc/stat")
+// ReadMachineTime returns the current MachineTime.
+func ReadMachineTime() MachineTime {
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
-		return t
+		return MachineTime{}
+	}
+	stat, err := proc.Stat()
+	if err != nil {
+		return MachineTime{}
 	}
 
-	line, _, _ := strings.Cut(string(b), "\n")
-	fields := strings.Fields(line)
-	if len(fields) <= numFields || fields[0] != "cpu" {
-		return t
-	}
-
-	for i, w := range fields[1 : numFields+1] {
-		n, err := strconv.ParseUint(w, 10, 64)
-		if err != nil {
-			return MachineTime{}
-		}
-		t.total += n
-		switch i {
-		case idle, iowait:
-			t.idle += n
-		case steal:
-			t.stolen = n
-		}
-	}
-	return t
+	cpu := stat.CPUTotal
+	busy := cpu.User + cpu.Nice + cpu.System + cpu.IRQ + cpu.SoftIRQ // User and Nice include guest time
+	idle := cpu.Idle + cpu.Iowait
+	return MachineTime{total: busy + idle + cpu.Steal, idle: idle, stolen: cpu.Steal}
 }
 
 // BusySince returns the machine's CPU utilisation since prev, as a fraction between 0 and 1.
@@ -151,7 +139,7 @@ func (t MachineTime) BusySince(prev MachineTime) float64 {
 	if t.total <= prev.total {
 		return 0
 	}
-	return 1 - float64(t.idle-prev.idle+t.stolen-prev.stolen)/float64(t.total-prev.total)
+	return 1 - (t.idle-prev.idle+t.stolen-prev.stolen)/(t.total-prev.total)
 }
 
 // StolenSince returns the percentage of CPU time that the hypervisor has given to other VMs since
@@ -160,7 +148,7 @@ func (t MachineTime) StolenSince(prev MachineTime) float64 {
 	if t.total <= prev.total {
 		return 0
 	}
-	return 100 * float64(t.stolen-prev.stolen) / float64(t.total-prev.total)
+	return 100 * (t.stolen - prev.stolen) / (t.total - prev.total)
 }
 
 // processTime returns the user and system CPU time of a process, summed over its threads. It reads
@@ -172,38 +160,21 @@ func processTime(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), os.NewSyscallError("clock_gettime", err)
 }
 
-// processStat returns the fields of proc_pid_stat(5), starting with the third. The second field is
-// the parenthesised process name, which may itself contain spaces and parentheses, so we skip to
-// the last closing parenthesis.
-func processStat(pid int) ([]string, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return nil, err
-	}
-	return strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:])), nil
-}
-
 // WithChildren returns pid followed by the PIDs of its running children. This is needed for servers
 // such as nginx that use worker processes.
 func WithChildren(pid int) ([]int, error) {
-	const ppidField = 1
-	if _, err := processStat(pid); err != nil {
+	if _, err := procfs.NewProc(pid); err != nil {
 		return nil, err
 	}
-	entries, err := os.ReadDir("/proc")
+	procs, err := procfs.AllProcs()
 	if err != nil {
 		return nil, err
 	}
 
 	pids := []int{pid}
-	for _, e := range entries {
-		child, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		fields, err := processStat(child)
-		if err == nil && len(fields) > ppidField && fields[ppidField] == strconv.Itoa(pid) {
-			pids = append(pids, child)
+	for _, proc := range procs {
+		if stat, err := proc.Stat(); err == nil && stat.PPID == pid {
+			pids = append(pids, proc.PID)
 		}
 	}
 	return pids, nil
@@ -212,28 +183,24 @@ func WithChildren(pid int) ([]int, error) {
 // Resident returns the total resident memory of the given processes, in bytes. Shared memory is
 // counted once per process.
 func Resident(pids ...int) (sum int, err error) {
-	const residentField = 1 // measured in pages; see proc_pid_statm(5)
 	for _, pid := range pids {
-		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+		proc, err := procfs.NewProc(pid)
 		if err != nil {
 			return 0, err
 		}
-
-		fields := strings.Fields(string(b))
-		if len(fields) <= residentField {
-			return 0, fmt.Errorf("/proc/%d/statm has only %d fields", pid, len(fields))
-		}
-		pages, err := strconv.Atoi(fields[residentField])
+		memory, err := proc.Statm()
 		if err != nil {
-			return 0, fmt.Errorf("/proc/%d/statm: %w", pid, err)
+			return 0, err
 		}
-		sum += pages * os.Getpagesize()
+		sum += int(memory.ResidentBytes())
 	}
 	return sum, nil
 }
 
 // BytesWritten returns the total number of bytes that the given processes have written to disk.
 // Data that is overwritten while still in the page cache is only counted once.
+//
+// We don't use procfs here, because it rejects gVisor's version of the file, which misspells rchar.
 func BytesWritten(pids ...int) (sum int64, err error) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
@@ -257,36 +224,24 @@ func BytesWritten(pids ...int) (sum int64, err error) {
 func Flushes() (sum int64, err error) {
 	// Only physical devices have this link. Matching on it avoids double-counting partitions and
 	// logical volumes.
-	disks, err := filepath.Glob("/sys/block/*/device")
+	links, err := filepath.Glob("/sys/block/*/device")
+	if len(links) == 0 {
+		return 0, err
+	}
+	disks, err := blockdevice.NewDefaultFS()
 	if err != nil {
 		return 0, err
 	}
 
-	for _, d := range disks {
-		b, err := os.ReadFile(filepath.Join(filepath.Dir(d), "stat"))
+	for _, link := range links {
+		stat, _, err := disks.SysBlockDeviceStat(filepath.Base(filepath.Dir(link)))
 		if errors.Is(err, fs.ErrNotExist) { // the disk was removed
 			continue
 		}
 		if err != nil {
-			return 0, err
+			return 0, fmt.Errorf("%s: %w", link, err)
 		}
-
-		n, err := parseFlushes(string(b))
-		if err != nil {
-			return 0, fmt.Errorf("%s: %w", d, err)
-		}
-		sum += n
+		sum += int64(stat.FlushRequestsCompleted)
 	}
 	return sum, nil
-}
-
-// parseFlushes extracts the flush count from a disk's stat file (see Documentation/block/stat.rst
-// in the Linux source). It returns 0 on kernels older than 5.5.
-func parseFlushes(stat string) (int64, error) {
-	const flushesField = 15
-	fields := strings.Fields(stat)
-	if len(fields) <= flushesField {
-		return 0, nil
-	}
-	return strconv.ParseInt(fields[flushesField], 10, 64)
 }

@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
-	"regexp"
 	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
 )
 
 // Linux drops SYNs while the accept queue is full. Eager should keep retrying and connect once the
@@ -48,15 +48,22 @@ func TestDialerRetriesWhenSYNIsUnanswered(t *testing.T) {
 		dialed <- err
 	}()
 
-	// In /proc/net/tcp, the state follows the remote port. Some kernels report that port as zero
-	// until the handshake completes.
-	const synSent = "02"
-	port := ln.Addr().(*net.TCPAddr).Port
-	unanswered := regexp.MustCompile(fmt.Sprintf(":(%04X|0000) %s ", port, synSent))
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := uint64(ln.Addr().(*net.TCPAddr).Port)
 	harness.Eventually(t, "three concurrent dial attempts", func() error {
-		sockets, err := os.ReadFile("/proc/net/tcp")
-		if n := len(unanswered.FindAll(sockets, -1)); err == nil && n < 3 {
-			return fmt.Errorf("found %d sockets in SYN_SENT", n)
+		sockets, err := proc.NetTCP()
+		unanswered := 0
+		for _, s := range sockets {
+			// Some kernels report the remote port as zero until the handshake completes.
+			if s.St == unix.BPF_TCP_SYN_SENT && (s.RemPort == port || s.RemPort == 0) {
+				unanswered++
+			}
+		}
+		if err == nil && unanswered < 3 {
+			return fmt.Errorf("found %d sockets in SYN_SENT", unanswered)
 		}
 		return err
 	})

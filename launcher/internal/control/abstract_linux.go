@@ -19,6 +19,9 @@ func addresses(socket string) []string { return []string{"@" + socket, socket} }
 
 // globAbstract returns the paths that match pattern and have an abstract address. It may return
 // duplicates.
+//
+// We don't use procfs here, because it rejects the whole table if the name of anyone's socket
+// contains a newline.
 func globAbstract(pattern string) []string {
 	table, _ := os.ReadFile("/proc/net/unix") // without /proc, sockets can still be found as files
 
