@@ -365,8 +365,10 @@ func (c *Cluster) waitForNode(ctx context.Context, name string, timeout *time.Ti
 				q.Running, q.Voters, q.Needed)
 		}
 
+		// The next command counts the voters in the leader's report, which can lag behind the node's.
 		role := node.Report.Role
-		isReadyVoter := node.IsReady() && role != healthcheck.RoleLearner
+		leader := c.monitor.Node(node.Report.Leader.ID)
+		isReadyVoter := node.IsReady() && role != healthcheck.RoleLearner && !leader.OmitsVoter(node)
 		return note != "" || isReadyVoter || role == healthcheck.RoleStopped
 	})
 
