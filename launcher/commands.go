@@ -3,7 +3,6 @@ package launcher
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,9 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
-	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/report"
 )
 
 const (
@@ -35,69 +32,28 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 // several names, or "all". Given "all", restart restarts the nodes one at a time, and resume resumes
 // every paused process.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
-	message, err := cfg.send(ctx, command, names, delay)
+	cluster := cfg.selector()
+	message, err := cluster.send(ctx, command, names, delay)
 	if command == "down" && errors.Is(err, control.ErrNotRunning) {
-		if err := cfg.checkStopped(); err != nil {
+		if err := cluster.checkStopped(cfg.TempDir); err != nil {
 			return err
 		}
-		return cfg.writeMessage(out, fmt.Sprintf("nothing to stop: %v with %s%s", err, cfg.selection(), describeRunning(ctx)))
+		return cfg.printer(out).message(fmt.Sprintf("nothing to stop: %v with %s%s", err, cluster, describeRunning(ctx)))
 	}
 	if err != nil {
-		return cfg.explain(ctx, err)
+		return cfg.suggester().explain(ctx, err)
 	}
 
-	return cfg.writeMessage(out, message)
+	return cfg.printer(out).message(message)
 }
 
-// checkStopped returns an error if the selected cluster may be running even though its control
-// socket was not found.
-func (c Config) checkStopped() error {
-	var dirs []string
-	if c.DataDir != "" {
-		dirs = []string{c.DataDir}
-	} else if len(c.flags()) == 0 {
-		dirs = clusterdir.FindTemporary(c.TempDir)
-	}
-
-	for _, dir := range dirs {
-		pid, locked, err := clusterdir.Holder(dir)
-		if err != nil {
-			return fmt.Errorf("cannot tell whether a cluster is running in %s: %w; run this command as the user who started it", dir, err)
-		}
-		if pid != "" {
-			return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
-				"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
-		}
-		if locked {
-			return fmt.Errorf("dengine-up is running in %s, but its control socket cannot be reached from here; "+
-				"stop the container where it was started, or run this command inside it", dir)
-		}
-	}
-	return nil
-}
-
-func (c Config) send(ctx context.Context, command string, names []string, delay time.Duration) (string, error) {
-	client, err := c.client(ctx)
+// withClient calls fn with a client for the selected cluster, and adds advice to any error.
+func withClient(ctx context.Context, cfg Config, fn func(*control.Client) error) error {
+	client, err := cfg.selector().client(ctx)
 	if err != nil {
-		return "", err
+		return cfg.suggester().explain(ctx, err)
 	}
-	return client.Send(ctx, command, names, delay)
-}
-
-func (c Config) fetchStatus(ctx context.Context) (report.Status, error) {
-	client, err := c.client(ctx)
-	if err != nil {
-		return report.Status{}, err
-	}
-	return client.Status(ctx)
-}
-
-func (c Config) writeMessage(out io.Writer, message string) error {
-	if c.JSON {
-		return json.NewEncoder(out).Encode(map[string]string{"message": message})
-	}
-	_, err := fmt.Fprintln(out, message)
-	return err
+	return cfg.suggester().explain(ctx, fn(client))
 }
 
 // Wait blocks until the cluster accepts writes. If it times out, the error explains what is
@@ -109,7 +65,7 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, timeout time.Duration)
 	tick := time.Tick(waitInterval)
 	lastErr := errors.New("no response")
 	for {
-		s, err := cfg.fetchStatus(waitCtx)
+		s, err := cfg.selector().status(waitCtx)
 		switch {
 		case err != nil:
 			// Don't let our own timeout overwrite a more useful error.
@@ -119,7 +75,7 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, timeout time.Duration)
 		case !s.Ready:
 			lastErr = errors.New("the cluster is still starting")
 		case s.AcceptsWrites():
-			return cfg.writeMessage(out, s.Summary())
+			return cfg.printer(out).message(s.Summary())
 		case s.BalancerProblem() != "":
 			lastErr = fmt.Errorf("%s; %s", s.Summary(), s.BalancerProblem())
 		default:
@@ -130,9 +86,9 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, timeout time.Duration)
 		case <-tick:
 		case <-waitCtx.Done():
 			if ctx.Err() != nil {
-				return cfg.explain(ctx, ctx.Err())
+				return cfg.suggester().explain(ctx, ctx.Err())
 			}
-			return fmt.Errorf("not ready after %v (--timeout): %w", timeout, cfg.explain(ctx, lastErr))
+			return fmt.Errorf("not ready after %v (--timeout): %w", timeout, cfg.suggester().explain(ctx, lastErr))
 		}
 	}
 }
@@ -156,8 +112,8 @@ func Probe(addr string) error {
 // Status writes the state of every process. It returns [ErrNoWrites] if the cluster is not
 // accepting writes.
 func Status(ctx context.Context, cfg Config, out io.Writer) error {
-	return cfg.withClient(ctx, func(c *control.Client) error {
-		return cfg.writeStatus(ctx, c, out, cfg.text(out), "  ")
+	return withClient(ctx, cfg, func(c *control.Client) error {
+		return printStatus(ctx, c, cfg.printer(out), "  ")
 	})
 }
 
@@ -168,11 +124,13 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 		return errNilContext
 	}
 
+	p := cfg.printer(out)
 	tick := time.Tick(watchInterval)
-	return cfg.withClient(ctx, func(c *control.Client) error {
+	return withClient(ctx, cfg, func(c *control.Client) error {
 		for prefix := clearScreen; ; prefix = "" {
 			var frame bytes.Buffer
-			err := cfg.writeStatus(ctx, c, &frame, cfg.text(out), "")
+			p.out = &frame
+			err := printStatus(ctx, c, p, "")
 			if ctx.Err() != nil {
 				return nil
 			}
@@ -196,22 +154,14 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	})
 }
 
-// writeStatus fetches and prints the status once. JSON output is indented with indent, or written
-// on a single line if indent is empty.
-func (c Config) writeStatus(ctx context.Context, client *control.Client, out io.Writer, text report.Text, indent string) error {
+// printStatus fetches and prints the status once. It returns ErrNoWrites if the cluster is not
+// accepting writes.
+func printStatus(ctx context.Context, client *control.Client, p printer, indent string) error {
 	s, err := client.Status(ctx)
 	if err != nil {
 		return err
 	}
-
-	if c.JSON {
-		enc := json.NewEncoder(out)
-		enc.SetIndent("", indent)
-		err = enc.Encode(s)
-	} else {
-		err = text.WriteStatus(out, s)
-	}
-	if err != nil {
+	if err := p.status(s, indent); err != nil {
 		return err
 	}
 

@@ -59,15 +59,44 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 func TestBalancerGetsOnlyDengineTokensFromNodeCommand(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "tokens")
-	cfg := Config{NodeCommand: "./server --tokens " + file}
+	nodes := nodeOptions{command: "./server --tokens " + file}
 
 	for text, want := range map[string]string{"- - read:": file, `{"alice": "secret"}`: ""} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got := cfg.tokensFile(); got != want {
+		if got := nodes.tokensFile(); got != want {
 			t.Errorf("tokensFile() for a file containing %q = %q, want %q", text, got, want)
 		}
+	}
+}
+
+func TestLauncherFindsSettingWhereNodesDo(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "node.toml")
+	if err := os.WriteFile(file, []byte(`initial-cluster-state = "file"`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("DENGINE_CONFIG", file)
+
+	const flag = "--initial-cluster-state="
+	for name, tt := range map[string]struct {
+		nodes     nodeOptions
+		env, want string
+	}{
+		"key with dashes":          {want: "file"},
+		"empty --config":           {nodes: nodeOptions{args: []string{"--config="}}, want: "file"},
+		"environment over file":    {env: "env", want: "env"},
+		"last flag over the rest":  {nodes: nodeOptions{args: []string{flag + "a", flag + "b"}}, env: "env", want: "b"},
+		"assignment over file":     {nodes: nodeOptions{command: "DENGINE_INITIAL_CLUSTER_STATE=a app"}, want: "a"},
+		"flag over assignment":     {nodes: nodeOptions{command: "DENGINE_INITIAL_CLUSTER_STATE=a app " + flag + "b"}, want: "b"},
+		"empty flag over the file": {nodes: nodeOptions{command: "app " + flag}, want: ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv("DENGINE_INITIAL_CLUSTER_STATE", tt.env)
+			if got, _ := tt.nodes.setting("initial-cluster-state"); got != tt.want {
+				t.Errorf("setting = %q, want %q", got, tt.want)
+			}
+		})
 	}
 }
 
@@ -82,9 +111,9 @@ func TestPipesInNodeCommandAreNotRead(t *testing.T) {
 	for _, flag := range []string{"--tokens", "--config"} {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()
-			cfg := Config{NodeCommand: "./server " + flag + " " + pipe}
+			nodes := nodeOptions{command: "./server " + flag + " " + pipe}
 			result := make(chan string, 1)
-			go func() { result <- cfg.tokensFile() }()
+			go func() { result <- nodes.tokensFile() }()
 
 			if got := harness.Receive(t, "tokensFile to return", result); got != "" {
 				t.Errorf("tokensFile() = %q, want none", got)
@@ -152,7 +181,7 @@ func TestErrorSaysHowToAddMissingLoopbackAlias(t *testing.T) {
 		Nodes:   []plan.Node{{Listen: plan.Addrs{HTTP: "[fe80::dead]:8081"}}},
 	}
 
-	err := DefaultConfig().checkPorts(p, nil)
+	err := checkPorts(p, nil, suggester{})
 	if err == nil {
 		t.Fatal("checkPorts succeeded for an address that this host does not have, want an error")
 	}

@@ -78,7 +78,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 func runDemo(
 	ctx context.Context, cfg Config, p loadgen.Profile, kills int, out io.Writer, log *zap.Logger,
 ) (total loadgen.Stats, err error) {
-	text := cfg.text(out)
+	text := cfg.printer(out).text
 	ready := make(chan *report.Status, 1)
 	cfg.onEvent = func(e report.Event) {
 		switch e.Kind {
@@ -116,7 +116,7 @@ func killUnderLoad(
 	ctx context.Context, cfg Config, s *report.Status, p loadgen.Profile, kills int, out io.Writer,
 ) (loadgen.Stats, error) {
 	tlsConfig, tlsErr := clientTLS(s.Certs, "")
-	client, findErr := cfg.client(ctx)
+	client, findErr := cfg.selector().client(ctx)
 	if err := errors.Join(tlsErr, findErr); err != nil {
 		return loadgen.Stats{}, err
 	}

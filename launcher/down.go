@@ -17,7 +17,7 @@ const quietShutdown = 2 * time.Second
 // Down stops the whole cluster and waits for its processes to exit. If that takes a while, it names
 // the remaining ones on progress. It succeeds if the cluster is not running.
 func Down(ctx context.Context, cfg Config, out, progress io.Writer) error {
-	defer watchShutdown(ctx, cfg.fetchStatus, func(message string) { fmt.Fprintln(progress, message) })()
+	defer watchShutdown(ctx, cfg.selector().status, func(message string) { fmt.Fprintln(progress, message) })()
 	return SendCommand(ctx, cfg, out, "down", nil, 0)
 }
 

@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/files/filelock"
 	"github.com/dengine/dengine/internal/files/sockdir"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/report"
@@ -29,17 +29,43 @@ var (
 	errMismatch  = errors.New("these flags do not select the same cluster")
 )
 
-// client returns a client for the running cluster that matches all of Socket, DataDir and
-// PortOffset. If none of them is set, the user must have exactly one running cluster.
-func (c Config) client(ctx context.Context) (*control.Client, error) {
+// A selector finds the running cluster that matches all of its fields. If none of them is set, the
+// user must have exactly one running cluster.
+type selector struct {
+	socket     string
+	dataDir    string
+	portOffset *int
+}
+
+// String describes how the cluster was selected, for use in messages.
+func (s selector) String() string {
+	return cmp.Or(plan.QuoteShell(s.flags()...), "user id "+strconv.Itoa(os.Getuid()))
+}
+
+// flags returns the flags that select this cluster, each followed by its value.
+func (s selector) flags() (flags []string) {
+	for _, f := range [][2]string{{"--socket", s.socket}, {"--data-dir", s.dataDir}} {
+		if f[1] != "" {
+			path, _ := filepath.Abs(f[1]) // fails only if the working directory was deleted
+			flags = append(flags, f[0], path)
+		}
+	}
+	if s.portOffset != nil {
+		flags = append(flags, "--port-offset", strconv.Itoa(*s.portOffset))
+	}
+	return flags
+}
+
+// client returns a client for the selected cluster.
+func (s selector) client(ctx context.Context) (*control.Client, error) {
 	var found []string
 	switch {
-	case c.Socket != "":
-		found = findByLink(ctx, c.Socket)
-	case c.DataDir != "":
-		found = findByDir(ctx, c.DataDir)
-	case c.PortOffset != nil:
-		found = control.FindByOffset(*c.PortOffset)
+	case s.socket != "":
+		found = findByLink(ctx, s.socket)
+	case s.dataDir != "":
+		found = findByDir(ctx, s.dataDir)
+	case s.portOffset != nil:
+		found = control.FindByOffset(*s.portOffset)
 	default:
 		found = control.FindAll()
 	}
@@ -52,10 +78,10 @@ func (c Config) client(ctx context.Context) (*control.Client, error) {
 
 	client := control.NewClient(found[0])
 	socket := client.Socket()
-	wrongOffset := c.PortOffset != nil && !control.HasOffset(socket, *c.PortOffset)
+	wrongOffset := s.portOffset != nil && !control.HasOffset(socket, *s.portOffset)
 	wrongDir := false
-	if c.Socket != "" && c.DataDir != "" {
-		inDir := findByDir(ctx, c.DataDir)
+	if s.socket != "" && s.dataDir != "" {
+		inDir := findByDir(ctx, s.dataDir)
 		wrongDir = !slices.Contains(inDir, socket)
 		if wrongDir && len(inDir) > 0 {
 			return nil, errMismatch
@@ -68,6 +94,51 @@ func (c Config) client(ctx context.Context) (*control.Client, error) {
 		return nil, control.ErrNotRunning
 	}
 	return nil, errMismatch
+}
+
+// status fetches the selected cluster's status.
+func (s selector) status(ctx context.Context) (report.Status, error) {
+	client, err := s.client(ctx)
+	if err != nil {
+		return report.Status{}, err
+	}
+	return client.Status(ctx)
+}
+
+// send runs an action on the selected cluster and returns its message.
+func (s selector) send(ctx context.Context, action string, names []string, delay time.Duration) (string, error) {
+	client, err := s.client(ctx)
+	if err != nil {
+		return "", err
+	}
+	return client.Send(ctx, action, names, delay)
+}
+
+// checkStopped returns an error if the selected cluster may be running even though its control
+// socket was not found. An empty selector checks the temporary directories in tempDir.
+func (s selector) checkStopped(tempDir string) error {
+	var dirs []string
+	if s.dataDir != "" {
+		dirs = []string{s.dataDir}
+	} else if len(s.flags()) == 0 {
+		dirs = clusterdir.FindTemporary(tempDir)
+	}
+
+	for _, dir := range dirs {
+		pid, locked, err := clusterdir.Holder(dir)
+		if err != nil {
+			return fmt.Errorf("cannot tell whether a cluster is running in %s: %w; run this command as the user who started it", dir, err)
+		}
+		if pid != "" {
+			return fmt.Errorf("dengine-up (pid %s) is running in %s, but its control socket cannot be reached from here; "+
+				"stop it with kill, or run this command in the container or namespace where it was started", pid, dir)
+		}
+		if locked {
+			return fmt.Errorf("dengine-up is running in %s, but its control socket cannot be reached from here; "+
+				"stop the container where it was started, or run this command inside it", dir)
+		}
+	}
+	return nil
 }
 
 // findByDir is like control.FindByDir but also finds a cluster whose directory has been deleted.
@@ -100,55 +171,6 @@ func findByStatus(ctx context.Context, matches func(report.Status) bool) []strin
 		}
 	}
 	return found
-}
-
-// withClient calls fn with a client for the selected cluster, and passes any error through
-// explain.
-func (c Config) withClient(ctx context.Context, fn func(*control.Client) error) error {
-	client, err := c.client(ctx)
-	if err != nil {
-		return c.explain(ctx, err)
-	}
-	return c.explain(ctx, fn(client))
-}
-
-// explain adds advice to err if the command was interrupted or no cluster could be selected. In the
-// latter case, it also lists the running clusters. Other errors are returned unchanged.
-func (c Config) explain(ctx context.Context, err error) error {
-	switch {
-	case errors.Is(err, context.Canceled):
-		return fmt.Errorf("interrupted; the command may still take effect; check with: %s status", c.command())
-	case errors.Is(err, errAmbiguous):
-		err = fmt.Errorf("%w; select one with the flag shown below", err)
-	case errors.Is(err, errMismatch):
-		err = fmt.Errorf("%s: %w; specify only one of them", c.selection(), err)
-	case errors.Is(err, control.ErrNotRunning):
-		err = fmt.Errorf("%w with %s; start one with: %s", err, c.selection(), c.startCommand())
-	default:
-		return err
-	}
-	return fmt.Errorf("%w%s", err, describeRunning(ctx))
-}
-
-// explainLocked suggests an alternative command if err means that another cluster is using the
-// ports, data directory or socket symlink. The suggestion keeps --data-dir only if dirUsable is
-// true.
-func (c Config) explainLocked(ctx context.Context, err error, o plan.Options, dirUsable bool) error {
-	if !errors.Is(err, filelock.ErrLocked) {
-		return err
-	}
-
-	other := "another one"
-	var omit []string
-	if !dirUsable {
-		other = "a separate, temporary one"
-		omit = append(omit, "data-dir")
-	}
-	if c.Socket != "" && control.NewClient(c.Socket).IsRunning() {
-		omit = append(omit, "socket")
-	}
-	return fmt.Errorf("%w; stop the running cluster with the down command, or start %s:\n  %s%s",
-		err, other, c.commandOnFreePorts(o, omit...), describeRunning(ctx))
 }
 
 // runningCluster is a cluster's response to a status request.
@@ -200,35 +222,4 @@ func describeRunning(ctx context.Context) string {
 			selector, strings.Join(s.Ports(), " "), s.Started.Local().Format(time.DateTime), s.PID)
 	}
 	return text
-}
-
-// selection describes how the cluster was selected, for use in messages.
-func (c Config) selection() string {
-	return cmp.Or(plan.QuoteShell(c.flags()...), "user id "+strconv.Itoa(os.Getuid()))
-}
-
-// command returns the prefix for suggested commands: the dengine-up executable, followed by at most
-// one flag to select this cluster.
-func (c Config) command() string {
-	flags := c.flags()
-	return c.commandLine(flags[:min(2, len(flags))])
-}
-
-// commandLine returns a shell-quoted dengine-up command with the given flags.
-func (c Config) commandLine(flags []string) string {
-	return plan.QuoteShell(append([]string{c.Program}, flags...)...)
-}
-
-// flags returns the flags that select this cluster, each followed by its value.
-func (c Config) flags() (flags []string) {
-	for _, f := range [][2]string{{"--socket", c.Socket}, {"--data-dir", c.DataDir}} {
-		if f[1] != "" {
-			path, _ := filepath.Abs(f[1]) // fails only if the working directory was deleted
-			flags = append(flags, f[0], path)
-		}
-	}
-	if c.PortOffset != nil {
-		flags = append(flags, "--port-offset", strconv.Itoa(*c.PortOffset))
-	}
-	return flags
 }

@@ -68,7 +68,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		return fmt.Errorf("--for %v: must not be negative", l.For)
 	}
 
-	addr, tlsConfig, status, err := cfg.loadTarget(ctx, l)
+	addr, tlsConfig, status, err := l.target(ctx, cfg)
 	if err != nil {
 		return err
 	}
@@ -79,22 +79,15 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		defer cancel()
 	}
 
-	text := cfg.text(out)
+	p := cfg.printer(out)
 	start := time.Now()
-	if !cfg.JSON {
-		if _, err := io.WriteString(out, report.LoadHeader); err != nil {
-			return err
-		}
+	if err := p.loadHeader(); err != nil {
+		return err
 	}
 
 	clients := loadgen.Start(addr, tlsConfig, l.profile())
 	err = pollStatus(ctx, status, func(prev, cur report.Status) error {
-		stats := clients.Sample()
-		changes := report.Changes(prev, cur)
-		if cfg.JSON {
-			return report.EncodeLoad(out, time.Now(), 0, stats, changes)
-		}
-		return text.WriteLoad(out, time.Now(), stats, changes)
+		return p.loadSample(clients.Sample(), report.Changes(prev, cur))
 	})
 
 	elapsed := time.Since(start)
@@ -103,17 +96,12 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	case errors.Is(err, control.ErrNotRunning):
 		return errors.New("the cluster stopped during the load test, so the writes could not be checked")
 	case err != nil:
-		return cfg.explain(ctx, err)
+		return cfg.suggester().explain(ctx, err)
 	case checkErr != nil:
 		return checkErr
 	}
 
-	if cfg.JSON {
-		err = report.EncodeLoad(out, time.Now(), elapsed, total, nil)
-	} else {
-		err = text.WriteLoadTotal(out, elapsed, total)
-	}
-	if err != nil {
+	if err := p.loadTotal(elapsed, total); err != nil {
 		return err
 	}
 
@@ -128,11 +116,9 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 
 type statusFunc func(context.Context) (report.Status, error)
 
-// loadTarget returns the address to send requests to, its TLS configuration (if any) and a function
+// target returns the address to send requests to, its TLS configuration (if any) and a function
 // that fetches the cluster's status. If l.At is set, that function always returns an empty status.
-func (c Config) loadTarget(
-	ctx context.Context, l LoadConfig,
-) (addr string, tlsConfig *tls.Config, status statusFunc, err error) {
+func (l LoadConfig) target(ctx context.Context, cfg Config) (addr string, tlsConfig *tls.Config, status statusFunc, err error) {
 	if l.At != "" {
 		host, _, err := net.SplitHostPort(l.At)
 		if err != nil {
@@ -142,7 +128,7 @@ func (c Config) loadTarget(
 		return l.At, tlsConfig, func(context.Context) (s report.Status, err error) { return s, nil }, err
 	}
 
-	err = c.withClient(ctx, func(client *control.Client) error {
+	err = withClient(ctx, cfg, func(client *control.Client) error {
 		status = client.Status
 		s, err := status(ctx)
 		if err != nil {

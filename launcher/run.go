@@ -36,9 +36,10 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		return err
 	}
 
+	suggest := cfg.suggester()
 	dir, err := clusterdir.Open(cfg.DataDir, cfg.TempDir, log)
 	if err != nil {
-		return cfg.explainLocked(ctx, err, options, false)
+		return suggest.explainLocked(ctx, err, options, false)
 	}
 	if cfg.PortOffset == nil {
 		options.PortOffset = dir.PortOffset()
@@ -46,7 +47,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 
 	socket, err := control.Listen(dir.Path, options.PortOffset, cfg.Socket)
 	if err != nil {
-		return errors.Join(cfg.explainLocked(ctx, err, options, !dir.HasCluster()), dir.Close())
+		return errors.Join(suggest.explainLocked(ctx, err, options, !dir.HasCluster()), dir.Close())
 	}
 	var server *control.Server
 	defer func() {
@@ -57,20 +58,20 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		}
 	}()
 
-	if err := cfg.checkResume(dir.Path); err != nil {
+	if err := checkResume(dir.Path, cfg); err != nil {
 		return err
 	}
 	resumed := dir.HasRun()
 
 	options.Dir = dir.Path
-	options.Formed = cfg.resumesCluster(dir)
+	options.Formed = cfg.nodeOptions().resumesCluster(dir)
 	options.ControlSocket = socket.Address()
 	p, added, err := prepare(ctx, cfg, options, dir, log)
 	if err != nil {
 		return err
 	}
 
-	printer := report.NewPrinter(out, cfg.JSON, cfg.text(out), log)
+	printer := report.NewPrinter(out, cfg.JSON, cfg.printer(out).text, log)
 	defer printer.Close(cfg.SkipGrace)
 	emit := printer.Print
 	if cfg.onEvent != nil {
@@ -86,10 +87,10 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		ReadyTimeout: cfg.Wait,
 		Grace:        cfg.Grace,
 		SkipGrace:    cfg.SkipGrace,
-		Command:      cfg.command(),
+		Command:      suggest.command(),
 		Emit:         emit,
 		Resumed:      resumed,
-		LastRun:      cfg.lastRun(),
+		LastRun:      cfg.nodeOptions().lastRun(),
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
 

@@ -59,6 +59,8 @@ var importRules = []importRule{
 		"it uses only the HTTP API, so that dengine-up and the failover tests can share it"},
 	{"internal/program/settings", []string{module + "node", module + "lb", module + "launcher", module + "healthcheck", raft},
 		"it is shared by all the programs, so it must not depend on any of them"},
+	{"internal/program/precedence", programPackages,
+		"the launcher shares it with package settings, and must not depend on a command-line library"},
 	{"node/internal", []string{module + "lb", module + "launcher"},
 		"applications embed a node without the balancer or the launcher"},
 	{"node/internal/engine", []string{module + "node/internal/httpapi", module + "internal/program/settings", cliLib},
