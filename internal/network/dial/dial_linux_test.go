@@ -54,7 +54,7 @@ func TestDialerRetriesWhenSYNIsUnanswered(t *testing.T) {
 	}
 	port := uint64(ln.Addr().(*net.TCPAddr).Port)
 	harness.Eventually(t, "three concurrent dial attempts", func() error {
-		sockets, err := proc.NetTCP()
+		sockets, err := proc.NetTCP() //nolint:staticcheck // deprecated in favour of netlink, which would be a new dependency
 		unanswered := 0
 		for _, s := range sockets {
 			// Some kernels report the remote port as zero until the handshake completes.

@@ -17,8 +17,10 @@ func portOwners() map[string]string {
 		return nil
 	}
 
-	v4, _ := fs.NetTCP()
-	v6, _ := fs.NetTCP6()            // IPv6 may be disabled
+	// Ignore errors, since IPv6 may be disabled.
+	v4, _ := fs.NetTCP()  //nolint:staticcheck // deprecated in favour of netlink, which would be a new dependency
+	v6, _ := fs.NetTCP6() //nolint:staticcheck // as above
+
 	ports := make(map[string]string) // keyed by the socket's link target in /proc/PID/fd
 	for _, socket := range slices.Concat(v4, v6) {
 		if socket.St == unix.BPF_TCP_LISTEN {
