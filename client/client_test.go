@@ -124,7 +124,7 @@ func TestPythonClientPassesMypy(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	args := []string{"--strict", "--cache-dir", os.DevNull, "python/dengine"}
+	args := []string{"--strict", "--cache-dir", os.DevNull, "python/dengine", "../examples/recipes"}
 	for i, block := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllSubmatch(append(readme, recipes...), -1) {
 		file := filepath.Join(t.TempDir(), fmt.Sprintf("program%d.py", i))
 		if err := os.WriteFile(file, block[1], 0o600); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The web application in docs/guides/recipes.md and its counterpart in the Go client's example must
+// The web application in examples/recipes/shop.py and its counterpart in the Go client's example must
 // pick up settings changes, count visitors, respect a lock and exit cleanly on SIGTERM.
 func TestExampleAppsWork(t *testing.T) {
 	t.Parallel()
@@ -118,11 +118,6 @@ func pythonShop(t *testing.T, port string) *exec.Cmd {
 		harness.Skip(t, err)
 	}
 
-	for _, block := range codeBlockRE.FindAllStringSubmatch(openDocument(t, "docs/guides/recipes.md").text, -1) {
-		if strings.HasPrefix(block[2], "# shop.py\n") {
-			return exec.CommandContext(t.Context(), python, "-B", "-c", strings.ReplaceAll(block[2], "8000", port))
-		}
-	}
-	t.Fatal("docs/guides/recipes.md has no shop.py")
-	return nil
+	program := strings.ReplaceAll(readRepoFile(t, recipesDir+"/shop.py"), "8000", port)
+	return exec.CommandContext(t.Context(), python, "-B", "-c", program)
 }

@@ -2,12 +2,15 @@ package e2e
 
 import (
 	"io"
+	"io/fs"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -16,21 +19,41 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
+const recipesDir = "examples/recipes"
+
 var (
-	scriptNameRE = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
+	scriptNameRE = regexp.MustCompile(`^# (\w+\.\w+)\n`)
 	killedNodeRE = regexp.MustCompile(`(n\d).* was killed`)
 )
 
-// Run all the recipes in docs/guides/recipes.md concurrently, on a cluster built from the Go
-// recipe. The leader is killed just before each recipe's last command, while the other recipes are
-// still running.
+// recipeScripts returns the Python programs in recipesDir, keyed by their paths in the repository.
+func recipeScripts(t *testing.T) map[string]string {
+	t.Helper()
+	names, err := fs.Glob(os.DirFS(repoRoot), recipesDir+"/*.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	scripts := make(map[string]string)
+	for _, name := range names {
+		scripts[name] = readRepoFile(t, name)
+	}
+	return scripts
+}
+
+// Run all the recipes in docs/guides/recipes.md concurrently, on a cluster built from
+// examples/recipes/mailer. The leader is killed just before each recipe's last command, while the
+// other recipes are still running.
 func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/guides/recipes.md")
-	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // remap shop.py's port
-
-	// If the cluster breaks, the cron job must not wait an hour for its lock.
-	doc.text = strings.NewReplacer("--wait 1h", "--wait 1m", "wait=3600", "wait=60").Replace(doc.text)
+	adapt := strings.NewReplacer(
+		"8000", strconv.Itoa(8087+doc.offset), // shop.py's port
+		// If the cluster breaks, the cron job must not wait an hour for its lock.
+		"--wait 1h", "--wait 1m",
+		"wait=3600", "wait=60",
+	)
+	doc.text = adapt.Replace(doc.text)
 
 	module, err := filepath.Abs("../../client/python")
 	if err != nil {
@@ -38,20 +61,25 @@ func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 	}
 	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1"}
 
+	scripts := recipeScripts(t)
 	for _, block := range codeBlockRE.FindAllStringSubmatch(doc.text, -1) {
-		name := scriptNameRE.FindStringSubmatch(block[2])
-		if name == nil {
-			continue
+		if name := scriptNameRE.FindStringSubmatch(block[2]); name != nil {
+			scripts[name[1]] = block[2]
 		}
-		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.remapPorts(block[2])), 0o600); err != nil {
+	}
+	if err := os.MkdirAll(filepath.Join(doc.dir, recipesDir), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range scripts {
+		if err := os.WriteFile(filepath.Join(doc.dir, name), []byte(doc.remapPorts(adapt.Replace(text))), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 
 	build := exec.Command("go", "build", "-ldflags=-s -w",
-		"-o", filepath.Join(doc.dir, "mailer"), filepath.Join(doc.dir, "main.go"))
+		"-o", filepath.Join(doc.dir, "mailer"), "../../"+recipesDir+"/mailer")
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build main.go: %v\n%s", err, out)
+		t.Fatalf("build the mailer: %v\n%s", err, out)
 	}
 	doc.runCommand("", "dengine-up --node-cmd ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
 
@@ -100,20 +128,21 @@ func TestDocumentedWatchesResumeAfterRejection(t *testing.T) {
 		`print("serve requests here, which read", flags)`, "thread.join()",
 		`print(await db.add("visits"))`, "await follower",
 	)
-	for _, path := range []string{"docs/guides/recipes.md", "client/python/README.md"} {
-		text, err := os.ReadFile(filepath.Join(repoRoot, path))
-		if err != nil {
-			t.Fatal(err)
-		}
+	programs := map[string][]string{recipesDir: slices.Collect(maps.Values(recipeScripts(t)))}
+	const readme = "client/python/README.md"
+	for _, block := range codeBlockRE.FindAllStringSubmatch(readRepoFile(t, readme), -1) {
+		programs[readme] = append(programs[readme], block[2])
+	}
 
-		programs := 0
-		for _, block := range codeBlockRE.FindAllStringSubmatch(string(text), -1) {
-			if strings.Contains(block[2], "db.watch(") {
-				programs++
-				t.Run(filepath.Base(path), func(t *testing.T) { checkWatchResumes(t, python, adapt.Replace(block[2])) })
+	for _, path := range []string{recipesDir, readme} {
+		watches := 0
+		for _, program := range programs[path] {
+			if strings.Contains(program, "db.watch(") {
+				watches++
+				t.Run(filepath.Base(path), func(t *testing.T) { checkWatchResumes(t, python, adapt.Replace(program)) })
 			}
 		}
-		if programs == 0 {
+		if watches == 0 {
 			t.Errorf("%s has no program with a watch", path)
 		}
 	}
@@ -166,8 +195,7 @@ func TestPythonWorkerContinuesAfterFailingJob(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, err)
 	}
-	_, program, _ := strings.Cut(readRepoFile(t, "docs/guides/recipes.md"), "# worker.py\n")
-	program, _, _ = strings.Cut(program, "```")
+	program := readRepoFile(t, recipesDir+"/worker.py")
 
 	// The first job raises one of Python's errors, and the second one of the client's.
 	notText := "videos/1"
