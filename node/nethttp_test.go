@@ -177,7 +177,7 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 }
 
 // Neither a handler nor its client should be able to tell a node from net/http, apart from the
-// differences listed in docs/guides/go-service.md.
+// differences listed on Node.Handle.
 func TestNodeRunsHandlersLikeStandardHTTPServer(t *testing.T) {
 	t.Parallel()
 	handlers := probeHandlers()

@@ -21,8 +21,8 @@ import (
 
 // streamer is the http.ResponseWriter for ordinary routes. Because fasthttp only sends a response
 // after its handler returns, the application's handler runs in a separate goroutine. Small
-// responses are buffered and all others are streamed through a pipe. See docs/guides/go-service.md
-// for the differences from net/http.
+// responses are buffered and all others are streamed through a pipe. See node.Node.Handle for the
+// differences from net/http.
 type streamer struct {
 	recorder  *recorder
 	ctx       context.Context // the request's context
