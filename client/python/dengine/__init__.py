@@ -18,7 +18,7 @@ Unavailable, or its subclass OutcomeUnknown if a write may have been executed. C
 keep retrying through outages, and log a warning to the "dengine" logger if an outage persists.
 
 The package requires Python 3.9 or later and depends only on the standard library. For asyncio, use
-dengine.aio.Client. See the README for a complete web application and for notes on forking.
+dengine.aio.Client. See the README for notes on threads and forking.
 """
 
 from ._client import Client

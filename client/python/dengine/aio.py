@@ -10,7 +10,12 @@ package's own threads, so they neither block the event loop nor use its default 
 
 Cancelling a task stops its call. A cancelled write may still be executed, but never more than once, and
 never after the client's later writes to the same keys. A cancelled task does not leave a lock or registration
-behind.
+behind: it waits up to a second for the release, which then continues in the background and delays a normal
+process exit by up to 5 s. If no thread can be started, the release blocks the event loop.
+
+Tasks that wait for the same lock take turns using one thread. If wait expires before a task's turn, it still
+tries once on its own thread and connection, which can add 5 s during an outage. A cancelled watch repeats the
+interrupted read, so allow enough time to read all of its keys.
 """
 
 from __future__ import annotations
