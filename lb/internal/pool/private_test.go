@@ -1,10 +1,13 @@
 package pool
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"testing"
 	"time"
+
+	"go.uber.org/zap"
 )
 
 func TestPrivateConnectionIsClosedBeforeItsSlotIsReused(t *testing.T) {
@@ -40,5 +43,28 @@ func TestPrivateConnectionIsClosedBeforeItsSlotIsReused(t *testing.T) {
 			t.Errorf("%s: %d connections are open, want 1", name, got)
 		}
 		p.Drop(next)
+	}
+}
+
+func TestIdlePrivateConnectionAllowsAnotherDial(t *testing.T) {
+	t.Parallel()
+	limits := Limits{Open: 10 * maxDials, PrivateIdleTimeout: time.Hour, BufferSize: 4096}
+	dials := make(chan func(), limits.Open) // dials do not start until the test runs them
+	p := New(idleBackend(t), limits, func(run func()) { dials <- run }, zap.NewNop())
+	defer p.Close()
+
+	var first chan connOrError
+	for range 2 * maxDials {
+		_, wait, _ := p.getOrQueue(Want{})
+		first = cmp.Or(first, wait)
+	}
+	dial := <-dials
+	dial()
+	conn := (<-first).conn
+	conn.Owner = "a client"
+	p.Put(conn)
+
+	if got, want := len(dials), maxDials+1; got != want {
+		t.Errorf("%d dials are in flight, want %d", got, want)
 	}
 }
