@@ -30,6 +30,7 @@ type clientOp struct {
 	dengine dengineCaller
 	etcd    etcdCaller
 	invalid func(context.Context, *client.Client) error // passes a bad argument; nil to skip the variants with failing calls
+	isLarge bool                                        // it uses largeValue, and is measured with one goroutine only
 
 	// Targets for the ratios to etcd with concurrent callers. Zero means that there is none.
 	minShared, maxSharedP99, minSeparate float64
@@ -40,6 +41,8 @@ var clientOps = []clientOp{
 	{name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut, minShared: 2.5, maxSharedP99: 1},
 	{name: "compare-and-swap", dengine: dengineSwap, etcd: etcdSwap},
 	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: 1},
+	{name: "get-1MB", dengine: dengineLarge(false), etcd: etcdLarge(false), isLarge: true},
+	{name: "put-1MB", dengine: dengineLarge(true), etcd: etcdLarge(true), isLarge: true},
 }
 
 // clientLoad returns a load of k.Connections goroutines spread over n clients of the balancer.

@@ -66,6 +66,12 @@ func (op clientOp) targets(n int) []benchmark.Target {
 		latency.AtMost = op.maxSharedP99
 	}
 
+	if op.isLarge {
+		perCPU := ratio("calls per CPU second / etcd's", ourShared, etcdFastest, 1)
+		perCPU.Metric = benchmark.PerCPU
+		return []benchmark.Target{throughput, perCPU}
+	}
+
 	return []benchmark.Target{
 		throughput,
 		latency,
@@ -94,6 +100,10 @@ func (op clientOp) measure(b *bench, t harness.T) {
 	}
 
 	for _, n := range goroutineCounts {
+		if op.isLarge && n > 1 {
+			break
+		}
+
 		variants := []variant{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
 		if n > 1 && op.invalid != nil {
 			variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))

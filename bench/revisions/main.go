@@ -85,7 +85,7 @@ func compare(p *harness.Program, base string, deadline time.Time, stdout io.Writ
 	comparisons := res.comparisons()
 	table, regressions := report(comparisons)
 	fmt.Fprintf(stdout, "\nold: %s, new: the present tree. Medians of %d turns in %d rounds. CPU time is per request.\n\n%s\n",
-		base, res.turn, res.rounds, table)
+		base, res.rounds*turnsPerRound, res.rounds, table)
 	for _, problem := range problems {
 		fmt.Fprintf(stdout, "- not measured: %s\n", problem)
 	}

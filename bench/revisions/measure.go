@@ -3,6 +3,8 @@ package main
 import (
 	"os"
 	"runtime"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
@@ -14,6 +16,8 @@ const (
 	connections   = 64
 	pipelineDepth = 16 // requests in flight per connection when pipelining
 	turnsPerRound = 4  // how often each build and workload is measured in a round
+
+	largeConnections = 2 // replaces connections for large values, so that many requests finish within a window
 )
 
 // window is kept short so that all the builds see roughly the same background noise.
@@ -25,6 +29,8 @@ type workload struct {
 	inFlight int // requests in flight on each connection
 	write    bool
 	query    string
+
+	valueBytes int // if not zero, the size of the values to write instead of benchmark.Value
 }
 
 const eventual = "?consistency=eventual"
@@ -37,10 +43,17 @@ func workloads() []workload {
 		{name: "eventual GET", inFlight: 1, query: eventual},
 		{name: "pipelined eventual GETs", inFlight: pipelineDepth, query: eventual},
 		{name: "PUT", inFlight: 1, write: true},
+		{name: "PUT of 100 kB", write: true, valueBytes: 100_000},
+		{name: "PUT of 1 MB", write: true, valueBytes: 1_000_000},
 	}
 }
 
 func (w workload) stream(servers []string) benchmark.Stream {
+	if w.valueBytes > 0 {
+		s := benchmark.Stream{Servers: servers, Connections: largeConnections, InFlight: largeConnections}
+		return s.Put(strings.Repeat("x", w.valueBytes), func() string { return "large" })
+	}
+
 	s := benchmark.Stream{Servers: servers, Connections: connections, InFlight: connections * w.inFlight}
 	if w.write {
 		return s.Put(benchmark.Value, benchmark.RandomKey)
@@ -98,9 +111,17 @@ func (res *results) runRound(t harness.T, builds []buildDir) {
 	res.rounds++
 	all := startClusters(t, builds)
 
+	// Large values go last, because the snapshots that they cause would disturb the other workloads.
+	firstLarge := slices.IndexFunc(workloads(), func(w workload) bool { return w.valueBytes > 0 })
+	res.takeTurns(all, workloads()[:firstLarge])
+	res.takeTurns(all, workloads()[firstLarge:])
+}
+
+// takeTurns measures each workload on each cluster several times.
+func (res *results) takeTurns(all []cluster, group []workload) {
 	var streams []stream
 	for _, endpoint := range []string{atBalancer, atNodes} {
-		for _, w := range workloads() {
+		for _, w := range group {
 			for _, c := range all {
 				gen := c.open(w.stream(c.servers(endpoint, w.write)))
 				defer gen.Close()
