@@ -78,7 +78,8 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 // it must not allocate.
 func (h Hosts) allows(name []byte) bool {
 	isIPv6 := bytes.HasPrefix(name, []byte("["))
-	isIPv4 := len(bytes.Trim(name, "0123456789.")) == 0 // browsers never look up such a name in DNS
+	// Browsers never look up a name of only digits and dots in DNS.
+	isIPv4 := !slices.ContainsFunc(name, func(c byte) bool { return c != '.' && isNonDigit(c) })
 	lastLabel := name[bytes.LastIndexByte(name, '.')+1:]
 	if isIPv6 || isIPv4 || bytes.EqualFold(lastLabel, []byte("localhost")) {
 		return true
