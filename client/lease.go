@@ -175,19 +175,26 @@ func (l *lease) remove(ctx context.Context) (owned bool, err error) {
 		return l.readAndRemove(ctx, deadline)
 	}
 
-	r, pool := l.newRequest(deadline), l.client.pool
+	// Leave time for the other way, in case a full deduplication table holds this write up.
+	r, pool := l.newRequest(time.Now().Add(l.cleanupTimeout()/2)), l.client.pool
 	r.id, _ = pool.begin(nil, nil)
 	r.batcher, r.idempotencyKey, r.failsIfTableFull = l.client.writes, r.id.newKey(), true
 	_, err = l.client.transact(ctx, r, If(l.key, l.etag), Delete(l.key))
 	pool.release(r.id)
 
 	switch {
+	case err == nil:
+		return true, nil
 	case errors.Is(err, ErrConditionFailed):
 		return false, errLeaseLost
-	case err == nil, errors.Is(err, ErrUnavailable), errors.Is(err, ErrOutcomeUnknown):
-		return err == nil, err
 	}
-	return l.readAndRemove(ctx, deadline) // the rejection may concern only the idempotency key
+
+	mayHaveDeleted := errors.Is(err, ErrOutcomeUnknown)
+	owned, err = l.readAndRemove(ctx, deadline)
+	if mayHaveDeleted && errors.Is(err, errLeaseLost) {
+		return false, nil
+	}
+	return owned, err
 }
 
 // readAndRemove is like remove, but needs neither our ETag nor room in the deduplication table.

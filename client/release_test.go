@@ -58,3 +58,29 @@ func TestReleaseTellsLostResponseFromLostLock(t *testing.T) {
 		f.wantAbsent("locks/a")
 	}
 }
+
+// A full deduplication table can hold or reject a write that has an idempotency key.
+func TestReleaseSucceedsIfItsIdempotencyKeyIsNotAccepted(t *testing.T) {
+	t.Parallel()
+	for name, keyed := range map[string]func(*http.Request, string) action{
+		"held":                   firstThen(hang, hang),
+		"rejected":               firstThen(http.StatusUnprocessableEntity, http.StatusUnprocessableEntity),
+		"executed then rejected": firstThen(dropResponse, http.StatusUnprocessableEntity),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newBatchFixture(t, node.Config{})
+			db := f.clientAt(f.proxy(func(r *http.Request, body string) action {
+				if r.Header.Get("Idempotency-Key") != "" {
+					return keyed(r, body)
+				}
+				return forward
+			}))
+			lock, err := db.TryLock(t.Context(), "a", time.Hour)
+			if err != nil {
+				t.Fatal(err)
+			}
+			f.wantReleased(lock)
+		})
+	}
+}
