@@ -121,20 +121,20 @@ func TestLogsCommandWorksBeforeBalancerStarts(t *testing.T) {
 	cfg := newConfig(t)
 	cfg.Nodes = 1
 	cfg.Balancer = "haproxy-plain"
-	cfg.NodeArgs = []string{"--initial-cluster-state=existing"} // the node waits for a cluster that doesn't exist
+	cfg.NodeCommand = `sh -c 'echo "no election yet"; exec sleep 600' sh`
 	launch(t, cfg)
 
 	var out bytes.Buffer
-	harness.Until(t, "the node's log explains what it is waiting for", func() bool {
+	harness.Until(t, "the node has written to its log", func() bool {
 		err := launcher.Logs(t.Context(), cfg, &out, "n1", 100, false)
-		return err == nil && strings.Contains(out.String(), "waiting for a node that has data")
+		return err == nil && strings.Contains(out.String(), "no election yet")
 	})
 
 	out.Reset()
 	if err := launcher.Logs(t.Context(), cfg, &out, "", 100, false); err != nil {
 		t.Errorf("Logs for all processes: %v", err)
 	}
-	wantContains(t, "combined logs", out.String(), "waiting for a node that has data")
+	wantContains(t, "combined logs", out.String(), "no election yet")
 
 	if err := launcher.Logs(t.Context(), cfg, &out, "lb", 100, false); err != nil {
 		t.Errorf("Logs for the balancer: %v", err)
