@@ -137,6 +137,16 @@ func TestClientCertificateNeedsOnlyItsKey(t *testing.T) {
 	}
 }
 
+func TestCheckWarnsOfUnencryptedClientPort(t *testing.T) {
+	t.Parallel()
+	cfg := lb.DefaultConfig()
+	cfg.Listen = ":8080"
+	warnings, err := cfg.CheckFiles()
+	if err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "other hosts can reach listen") {
+		t.Errorf("CheckFiles = %q, %v; want one warning about the client port", warnings, err)
+	}
+}
+
 func TestIncompleteCertsDirectoryIsExplained(t *testing.T) {
 	t.Parallel()
 	for missing, tt := range map[string]struct{ pair, tls, want string }{
