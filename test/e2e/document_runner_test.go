@@ -276,6 +276,8 @@ func (d *document) runCommand(host, command string, want []string) {
 		}
 		d.jobs = append(d.jobs, d.startJob(host, strings.TrimSuffix(command, " &")))
 
+	case command == "kill $!":
+		d.jobs[len(d.jobs)-1].Stop()
 	case killJobRE.MatchString(command):
 		parts := killJobRE.FindStringSubmatch(command)
 		number, _ := strconv.Atoi(parts[2])
