@@ -107,6 +107,7 @@ const (
 	logOlderCopy        = "the data directory is an older copy"
 	logRemoved          = "it was removed from the cluster"
 	logNoMembers        = "no known peers" // logged by the raft library when its log is empty
+	logNoKey            = "has not received the cluster key"
 )
 
 // oldCopy rolls a node's data directory back to a copy taken before its last run. Having forgotten
@@ -144,7 +145,9 @@ func oldCopy(c *Cluster, r *Random) (string, func()) {
 	rejected := strings.Contains(log, logOlderCopy) || strings.Contains(log, logRemoved)
 	// A copy with an empty log has no peers to contact, so it never learns that it is outdated. The
 	// members reject it when they connect to it, so just check that it never followed a leader.
-	stayedOut := strings.Contains(log, logNoMembers) && !strings.Contains(log, `"leader":"n`)
+	// The same goes for a copy from before the node joined, which the leader refuses to admit again.
+	isEmpty := strings.Contains(log, logNoMembers) || strings.Contains(log, logNoKey)
+	stayedOut := isEmpty && !strings.Contains(log, `"leader":"n`)
 	if !killed && !rejected && !stayedOut && !c.isFaulty(p) {
 		c.addFinding("%s participated with an outdated data directory, or did not log that it was outdated: %s", p.Name, lastLine(log))
 	}
