@@ -136,8 +136,8 @@ func (e *etcd) fill(t harness.T) error {
 	return nil
 }
 
-// etcdClients is the number of HTTP/2 clients that share the load. We tried 1, 4, 16 and 64, and 4
-// used the least CPU.
+// etcdClients is the number of HTTP/2 clients that share the load. Four use less CPU than one or
+// many.
 const etcdClients = 4
 
 // read prepares a load of k.Connections concurrent reads.

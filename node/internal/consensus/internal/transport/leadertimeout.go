@@ -26,8 +26,8 @@ const (
 	// delayFactor is the ratio of the leader timeout to the longest recent delay.
 	delayFactor = 3
 
-	// heartbeatsPerTimeout leaves half of the timeout as slack for delays. With a value of 3, an
-	// idle leader used 60% more CPU than with raft's heartbeats alone.
+	// heartbeatsPerTimeout leaves half of the timeout as slack for delays. More heartbeats would
+	// cost an idle leader much more CPU.
 	heartbeatsPerTimeout = 2
 
 	// delayWindow is the window size for recentMax. A delay is remembered for between one and two
