@@ -55,7 +55,7 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	h.run("d-3", "dengine-node kv put colour blue")
 	h.run("d-0", "dengine-node backup >backup")
 	waitForOutput("d-1", "init", "already belongs to cluster")
-	waitForOutput("d-0", "restore <backup", "never overwrites data")
+	waitForOutput("d-0", "restore --supersede <backup", "never overwrites data")
 	nodes["d-3"].Stop()
 	waitForOutput("d-0", "doctor", "dengine-node remove d-3")
 
@@ -70,7 +70,7 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 	waitForOutput("d-0", "members", "run restore on d-0")
 	waitForOutput("d-1", "doctor", "disks are mounted")
 	h.run("d-0", "! dengine-node backup --out backup && ! dengine-node backup --stale --out backup")
-	h.run("d-0", "dengine-node restore <backup")
+	h.run("d-0", "dengine-node restore --supersede <backup")
 	waitForOutput("other", "kv get colour", "blue")
 }
 

@@ -107,7 +107,7 @@ func restore(c *cluster) {
 		_, err := c.nodeCommand("", "members")
 		return err
 	})
-	c.must(c.nodeCommand(backup, "restore"))
+	c.must(c.nodeCommand(backup, "restore", "--supersede"))
 	c.waitUntilReady()
 
 	if value := strings.TrimSpace(c.must(kv("get", "colour", "--timeout", "1m"))); value != "saved" {

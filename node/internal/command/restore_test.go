@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -96,7 +97,7 @@ func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 		asCopy, running bool
 		wantOutput      string
 	}{
-		{"successor", "binary", false, false, "--copy"},
+		{"successor", "binary", false, false, "supersedes"},
 		{"successor on a running node", "json", false, true, "supersedes"},
 		{"copy", "binary", true, false, "independent copy"},
 		{"copy from JSON", "json", true, false, "independent copy"},
@@ -113,7 +114,7 @@ func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 			if tt.running {
 				n.start(t, "--initial-cluster-state", "existing")
 			}
-			args := append([]string{"restore", fmt.Sprint("--copy=", tt.asCopy), "-"}, n.flags...)
+			args := append([]string{"restore", fmt.Sprint("--copy=", tt.asCopy), fmt.Sprint("--supersede=", !tt.asCopy), "-"}, n.flags...)
 			if out := mustPipeThrough(t, saved, args...); !strings.Contains(out, tt.wantOutput) {
 				t.Errorf("restore command's output = %q, want it to contain %q", out, tt.wantOutput)
 			}
@@ -139,6 +140,48 @@ func TestRestoreCanReplaceOrCopyOriginalCluster(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRestoreNeverGuessesWhetherToSupersede(t *testing.T) {
+	original := newSingleNode(t)
+	original.start(t)
+	mustPipeThrough(t, "", "kv", "put", "--at", original.dir, "colour", "blue")
+	asJSON := mustPipeThrough(t, "", "backup", "--at", original.dir, "--format", "json")
+	running := newSingleNode(t)
+	running.start(t, "--initial-cluster-state", "existing")
+	stopped := newSingleNode(t)
+
+	for name, saved := range map[string]string{
+		"binary":      mustPipeThrough(t, "", "backup", "--at", original.dir),
+		"JSON":        asJSON,
+		"edited JSON": "\ufeff" + strings.ReplaceAll(asJSON, `,"`, ",\r\n  \""),
+	} {
+		file := filepath.Join(running.dir, admin.BackupFile)
+		if err := os.WriteFile(file, []byte(saved), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, flags := range [][]string{nil, {"--copy=false"}, {"--copy", "--supersede"}} {
+			for _, n := range []singleNode{stopped, running} {
+				args := slices.Concat([]string{"dengine-node", "restore"}, flags, n.flags, []string{file})
+				err := run(t.Context(), args, io.Discard, io.Discard, nil)
+				checkError(t, fmt.Sprint(name, flags), err, relationAdvice)
+			}
+		}
+		for query, want := range map[string]string{
+			"":                 "add ?copy to leave it alone, or ?supersede",
+			"?supersede=false": "must be true",
+			"?copy&supersede":  "either copy or supersede",
+		} {
+			err := admin.NewClient(running.dir, nil).Do(t.Context(), http.MethodPost, admin.PathRestore+query, nil)
+			checkError(t, name+" to "+admin.PathRestore+query, err, want)
+		}
+	}
+
+	if files := harness.ReadDir(t, stopped.dir); len(files) > 0 {
+		t.Errorf("the refused restores left %d files in the data directory, want none", len(files))
+	}
+	mustPipeThrough(t, asJSON, "restore", "--copy", "--data-dir", running.dir) // fails unless the node is still empty
 }
 
 func TestInterruptedRestoreOrRecoveryChangesNothing(t *testing.T) {
@@ -182,7 +225,7 @@ func TestInterruptedRestoreIsNotSentToRunningNode(t *testing.T) {
 	cancel()
 
 	dir := t.TempDir()
-	err = restoreViaNode(ctx, admin.NewClient(dir, nil), dir, src, false, io.Discard, io.Discard)
+	err = restoreViaNode(ctx, admin.NewClient(dir, nil), dir, src, backup.Successor, io.Discard, io.Discard)
 
 	checkError(t, "interrupted restore", err, "nothing was changed")
 }

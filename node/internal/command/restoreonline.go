@@ -14,12 +14,13 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 )
 
 // restoreViaNode restores a backup through the running node whose data directory is dir. A backup can be
 // far too large for a request, so it is handed over as a file in that directory. Each request has its
 // own, because the node may still be holding the request of an earlier, interrupted command.
-func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os.File, asCopy bool, out, stderr io.Writer) error {
+func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src io.Reader, relation backup.Relation, out, stderr io.Writer) error {
 	path := filepath.Join(dir, admin.BackupFile)
 	durable.RemovePartials(path)
 	file, err := durable.CreatePartial(path, 0o600)
@@ -38,8 +39,11 @@ func restoreViaNode(ctx context.Context, node *admin.Client, dir string, src *os
 	}
 
 	endpoint := admin.PathRestore + "/" + filepath.Base(file.Name())
-	if asCopy {
+	switch relation {
+	case backup.Copy:
 		endpoint += "?copy"
+	case backup.Successor:
+		endpoint += "?supersede"
 	}
 	var restored admin.Restored
 	if err := node.Do(ctx, http.MethodPost, endpoint, &restored); err != nil {

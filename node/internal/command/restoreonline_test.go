@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -26,7 +27,7 @@ func startStalledRestore(t *testing.T, dir string) (cmd *exec.Cmd, file string) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd = exec.CommandContext(t.Context(), self, "restore", "--data-dir", dir)
+	cmd = exec.CommandContext(t.Context(), self, "restore", "--copy", "--data-dir", dir)
 	cmd.Env = append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1")
 	if _, err := cmd.StdinPipe(); err != nil {
 		t.Fatal(err)
@@ -94,7 +95,7 @@ func TestInterruptedRestoreDoesNotTakeNextCommandsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer src.Close()
-	_ = restoreViaNode(ctx, admin.NewClient(holder.Listener.Addr().String(), nil), n.dir, src, false, io.Discard, io.Discard)
+	_ = restoreViaNode(ctx, admin.NewClient(holder.Listener.Addr().String(), nil), n.dir, src, backup.Copy, io.Discard, io.Discard)
 
 	second, file := startStalledRestore(t, n.dir)
 	defer func() { _ = second.Wait() }()

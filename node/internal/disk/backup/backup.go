@@ -164,3 +164,34 @@ func ReadState(r io.Reader) (*kv.Machine, Info, error) {
 	m, err := kv.ReadSnapshot(b)
 	return m, b.Info, b.Finish(err)
 }
+
+// ReadInfo reads only the header of a backup in either format. It returns the zero Info if the input
+// has no header, and an error only if r does.
+func ReadInfo(r io.Reader) (Info, error) {
+	src := &errorRecorder{Reader: r}
+	br := bufio.NewReaderSize(src, 256<<10)
+	if isJSON, _ := detectJSON(br); isJSON {
+		info := readJSONHeader(br)
+		return info, src.err
+	}
+
+	b, err := Open(br)
+	if err != nil {
+		return Info{}, src.err
+	}
+	return b.Info, src.err
+}
+
+// An errorRecorder remembers why a read failed, to tell that from input that cannot be parsed.
+type errorRecorder struct {
+	io.Reader
+	err error
+}
+
+func (r *errorRecorder) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		r.err = err
+	}
+	return n, err
+}

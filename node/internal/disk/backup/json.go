@@ -64,6 +64,15 @@ var itemFields = []string{"key", "key_base64", "value", "value_base64", "etag", 
 // a node can accept, with every byte escaped.
 const maxObjectBytes = 200 << 20
 
+// readJSONHeader returns the header of a JSON backup, or the zero Info if it has none.
+func readJSONHeader(r io.Reader) Info {
+	var header jsonHeader
+	if json.NewDecoder(io.LimitReader(r, maxObjectBytes)).Decode(&header) != nil || header.Format == 0 {
+		return Info{}
+	}
+	return header.Info
+}
+
 // readJSON builds a new state machine from a JSON backup. Keys without an ETag are assigned a new
 // one. If the backup does not say when it was taken, Info.Time is the current time.
 func readJSON(r io.Reader) (*kv.Machine, Info, error) {

@@ -31,12 +31,11 @@ var ErrHasData = errors.New(
 const restoreTimeout = 45 * time.Second
 
 // Restore bootstraps a cluster from the named file in the data directory. This node starts as the
-// only member, and the others join as usual. If asCopy is set, the new cluster is unrelated to the
-// one that was backed up. It returns the restored state.
+// only member, and the others join as usual. It returns the restored state.
 //
 // Restore can never overwrite data, because the usual bootstrap rule applies: this node must be the
 // first initial member, and all initial members must report that they are empty.
-func (j *Joiner) Restore(file string, asCopy bool) (*kv.Machine, error) {
+func (j *Joiner) Restore(file string, relation backup.Relation) (*kv.Machine, error) {
 	if file != admin.BackupFile && !durable.IsPartial(file, admin.BackupFile) {
 		return nil, fmt.Errorf("%q is not a file that the restore command created", file)
 	}
@@ -50,7 +49,7 @@ func (j *Joiner) Restore(file string, asCopy bool) (*kv.Machine, error) {
 		step, reason, _ := j.firstStep(membership.Restore)
 		switch {
 		case step == membership.Bootstrap:
-			return j.bootstrapFromBackup(file, asCopy)
+			return j.bootstrapFromBackup(file, relation)
 		case step == membership.Join:
 			return nil, ErrHasData
 		case !clock.Sleep(ctx, time.Second):
@@ -62,7 +61,7 @@ func (j *Joiner) Restore(file string, asCopy bool) (*kv.Machine, error) {
 // bootstrapFromBackup writes the state from the backup, then commits the restore by writing the
 // directory's identity. If we crash in between, the directory still counts as empty; see
 // storage.RemoveInterruptedRestore.
-func (j *Joiner) bootstrapFromBackup(name string, asCopy bool) (*kv.Machine, error) {
+func (j *Joiner) bootstrapFromBackup(name string, relation backup.Relation) (*kv.Machine, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {
@@ -82,14 +81,15 @@ func (j *Joiner) bootstrapFromBackup(name string, asCopy bool) (*kv.Machine, err
 	if err != nil {
 		return nil, err
 	}
+	predecessors, err := info.Predecessors(relation)
+	if err != nil {
+		return nil, fmt.Errorf("%w; add ?copy to leave it alone, or ?supersede to replace it", err)
+	}
 
 	if err := storage.RemoveInterruptedRestore(j.Dir, hclogzap.New(j.Logger)); err != nil {
 		return nil, err
 	}
-	if asCopy {
-		info.Lineage = nil
-	}
-	lineage := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
+	lineage := datadir.EndedAt(predecessors, state.Index(), state.Term())
 	if err := offline.WriteInitialState(j.Dir, state, j.Local.Attributes, j.Logger); err != nil {
 		return nil, fmt.Errorf("write the state: %w", err)
 	}
