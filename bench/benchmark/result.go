@@ -171,19 +171,6 @@ func revision() string {
 	return rev
 }
 
-func cpuModel() string {
-	info, err := os.ReadFile("/proc/cpuinfo")
-	if err != nil {
-		return ""
-	}
-	for line := range strings.Lines(string(info)) {
-		if name, model, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(name) == "model name" {
-			return strings.TrimSpace(model)
-		}
-	}
-	return ""
-}
-
 func firstLine(b []byte, err error) string {
 	if err != nil {
 		return ""

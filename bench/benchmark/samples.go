@@ -1,6 +1,3 @@
-// Package benchmark contains code shared by the programs under bench. It generates closed-loop
-// load, records details of the machine, and summarises repeated measurements as medians, ratios,
-// tables and charts. The choice of workloads and targets is left to the callers.
 package benchmark
 
 import (
@@ -114,6 +111,10 @@ const (
 	Fairness    Metric = "fairness"
 	LongestWait Metric = "wait hand-overs"
 	HandOver    Metric = "requests/hand-over"
+
+	Pause  Metric = "pause ms" // the longest time without a successful request during one event
+	Failed Metric = "failed"   // requests that failed during one event
+	Ratio  Metric = "ratio"    // of two measurements from the same round
 )
 
 // get returns the value of the given metric, or NaN if the metric is unknown.
