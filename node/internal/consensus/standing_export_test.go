@@ -1,0 +1,111 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
+	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// LeadUnmonitored makes a new single node the leader without starting its background loops, which
+// would clear the causes that Impose sets.
+func (g *Group) LeadUnmonitored(t *testing.T) {
+	t.Helper()
+	members, err := g.joiner.BootstrapOrJoin()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := g.startRaft(members); err != nil {
+		t.Fatal(err)
+	}
+
+	c := g.components()
+	harness.Eventually(t, "the node to become primary", func() error {
+		c.transport.CallElection(time.Second, func() bool { return c.raft.State() == raft.Follower })
+		if !g.startTerm(c) || !g.Report().Primary {
+			return errors.New(g.Report().Reason)
+		}
+		return nil
+	})
+}
+
+// Impose makes the named cause apply to the node.
+func (g *Group) Impose(t *testing.T, cause string) {
+	t.Helper()
+	switch cause {
+	case "starting":
+	case "removed":
+		g.role.SetOutOfService(role.Removed, "advice for a removed node")
+	case "superseded":
+		g.role.SetOutOfService(role.Superseded, "advice for a superseded node")
+	case "rival":
+		g.role.SetOutOfService(role.Rival, "advice for a node with a rival")
+	case "fenced":
+		g.fence.Store(&fence{Successor: peer.Succession{Cluster: "next"}})
+	case "checking a fence":
+		g.fenceChecks.Add(1)
+	case "checking for rivals":
+		g.joiner.ListedNodes = append(g.joiner.ListedNodes, membership.Attributes{Name: "n2"}, membership.Attributes{Name: "n3"})
+		g.joiner.InitialCount = 3
+	case "draining":
+		g.draining.Store(true)
+	case "withdrawn":
+		g.draining.Store(true)
+		g.withdrawn.Store(true)
+	case "read-only":
+		g.draining.Store(true)
+		g.readOnly.Store(true)
+	case "failed":
+		g.Fail(errors.New("a fatal error"))
+	case "disk stalled":
+		disk := g.components().store.Disk
+		t.Cleanup(harness.Suspend(func(wait func() error) { _ = disk.Do("a test's write", wait) }))
+		harness.Eventually(t, "the write to count as stalled", func() error {
+			if disk.StalledFor() == 0 {
+				return errors.New("it is within the limit")
+			}
+			return nil
+		})
+	case "disk failed":
+		g.components().store.Disk.Fail(errors.New("a disk error"))
+	default:
+		t.Fatalf("unknown cause %q", cause)
+	}
+}
+
+// Verdicts describes everything that the node currently refuses to do, one duty per line.
+func (g *Group) Verdicts() string {
+	var out strings.Builder
+	record := func(duty string, err error) {
+		if err != nil {
+			fmt.Fprintf(&out, "%-12s%v\n", duty, err)
+		}
+	}
+
+	r := g.Report()
+	fmt.Fprintf(&out, "%-12srole=%s ready=%t reason=%q stopping=%t\n", "report", r.Role, r.Ready, r.Reason, g.IsStopping())
+	record("InService", g.Check(InService))
+	record("CaughtUp", g.Check(CaughtUp))
+	record("Writable", g.Check(Writable))
+	record("Leading", g.Check(Leading))
+	record("change", g.changeMembers(context.Background(), reconfig.Change{TransferTo: g.cfg.Name}))
+
+	if c := g.components(); c != nil {
+		gate := raftGate{g, c}
+		record("replicate", gate.Check())
+		record("receive", gate.Failure())
+		if g.draining.Load() || gate.Check() != nil {
+			record("campaign", errors.New("refused"))
+		}
+	}
+	return out.String()
+}
