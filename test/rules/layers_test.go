@@ -13,7 +13,7 @@ var layers = map[string][]string{
 	"node": {
 		"clock", "syncs", "validate", "memlimit", "procgroup", "kv", "consensus/internal/membership", "disk",
 		"consensus/internal/outcome", "consensus/internal/hclogzap", // everything up to here is a leaf package
-		"kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
+		"consensus/internal/standing", "kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
 		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/raftstate",
 		"consensus/internal/transport", "consensus/internal/peer",
 		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",

@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"cmp"
 	"github.com/dengine/dengine/node/internal/consensus/internal/batch"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/forward"
@@ -94,7 +93,7 @@ func (g *Group) createComponents(c *components) {
 		Ctx:              g.ctx,
 		Propose:          g.proposeOne,
 		FaultBlindResend: faultBlindResend(),
-		CheckWritable:    func() error { return g.Check(Writable) },
+		Standing:         g.standing,
 	})
 
 	c.reads = readindex.New(readindex.Config{
@@ -116,11 +115,10 @@ func (g *Group) createComponents(c *components) {
 		Transport:    c.transport,
 		Port:         g.port,
 		Tasks:        &g.tasks,
-		Closing:      g.draining.Load,
+		Standing:     g.standing,
 		OnLeaderPoll: g.wakeMonitor,
 		Logger:       g.log,
 		PeerProgress: g.peerProgress,
-		CheckFitness: raftGate{g, c}.Check,
 		IsWriting:    c.store.Disk.IsWriting,
 		LowOnSpace:   c.store.LowOnSpace,
 		DiskStall:    c.store.Disk.LongestStall,
@@ -138,6 +136,7 @@ func (g *Group) createComponents(c *components) {
 		Proposer:         c.proposer,
 		PermanentLearner: g.cfg.Learner,
 		WriteTimeout:     g.cfg.WriteTimeout,
+		Standing:         g.standing,
 		Role:             g.role,
 		Logger:           g.log,
 		MemoryBytes:      g.cfg.MemoryBytes,
@@ -168,7 +167,6 @@ func (c *components) wireCallbacks(g *Group) {
 		Replica:              c.replica,
 		HasCaughtUp:          c.reads.Freshness.HasCaughtUp,
 		CheckLeaderReachable: c.reads.CheckLeaderReachable,
-		CheckFitness:         func() error { return cmp.Or(c.checkFitness(), g.checkRivalsKnown()) },
 		SlowestWrite:         c.store.Disk.SlowestInTerm,
 		LastStored:           c.store.LastIndex,
 		Transferring:         c.transport.IsTransferring,

@@ -15,7 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/readindex"
-	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
@@ -106,7 +106,7 @@ func (g *Group) UseVerifyLeader() (called chan struct{}) {
 
 // SetSuperseded takes the node out of service as if its cluster had been superseded. An empty
 // reason puts it back in service.
-func (g *Group) SetSuperseded(reason string) { g.role.SetOutOfService(role.Superseded, reason) }
+func (g *Group) SetSuperseded(reason string) { g.standing.Set(standing.Superseded, reason) }
 
 // UseAppliedIndex makes this leader use its applied index as the read index, instead of its commit
 // index.

@@ -6,54 +6,32 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"go.uber.org/zap"
 )
 
-// raftGate implements transport.Gate. It stops a node from participating in Raft if its disk has
-// stalled or failed, it is stepping aside, or its cluster has been superseded.
-//
-// raft sends heartbeats without touching the disk, so without the gate, a leader with a stalled
-// disk would remain leader while being unable to commit.
-type raftGate struct {
-	group      *Group
-	components *components
-}
-
-// Check returns an error if the node must not currently act as leader, vote or acknowledge entries.
-func (gate raftGate) Check() error {
-	if gate.group.fenceChecks.Load() > 0 {
-		return errMayBeSuperseded
+// standingChanged logs when the node goes out of service or returns, and publishes its new role to
+// long-polling balancers.
+func (g *Group) standingChanged(c standing.Cause, reason string) {
+	switch {
+	case !c.IsOutOfService():
+	case reason == "":
+		g.log.Info("this node is back in service")
+	default:
+		g.log.Error("this node is out of service", zap.String("reason", reason))
 	}
-	return cmp.Or(gate.checkSuccessor(), gate.components.checkFitness())
-}
 
-// Failure returns an error if the node is permanently unable to participate in Raft.
-func (gate raftGate) Failure() error {
-	return cmp.Or(gate.checkSuccessor(), gate.components.store.Disk.Failure())
-}
-
-// WritingFor implements transport.Gate.
-func (gate raftGate) WritingFor() time.Duration { return gate.components.store.Disk.WritingFor() }
-
-// checkFitness returns an error if the disk has stalled or failed, or if this node is stepping
-// aside.
-func (c *components) checkFitness() error {
-	return cmp.Or(c.store.Disk.Check(), c.transport.CheckSteppingAside())
-}
-
-func (gate raftGate) checkSuccessor() error {
-	if gate.group.successorCluster() == "" {
-		return nil
+	if g.role != nil { // nil if the data directory could not be opened
+		g.role.Report()
 	}
-	return errSuperseded
 }
 
-// rejectIfBlocked reports whether raftGate is blocking this node. If so, it rejects all queued
+// rejectIfBlocked reports whether this node must not replicate. If so, it rejects all queued
 // writes so that the forwarder or client can retry them on the next leader. The caller passes the
 // previous result as wasBlocked so that the cause is only logged once.
 func (g *Group) rejectIfBlocked(c *components, wasBlocked bool) bool {
-	cause := raftGate{g, c}.Check()
+	cause := g.standing.Check(standing.Replicate)
 	if cause == nil {
 		return false
 	}
@@ -67,7 +45,7 @@ func (g *Group) rejectIfBlocked(c *components, wasBlocked bool) bool {
 			zap.Uint64("term", c.raft.CurrentTerm()), zap.Error(cause))
 	}
 
-	c.proposer.RejectQueued(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
+	c.proposer.RejectQueued(cmp.Or(g.standing.Check(standing.Serve), outcome.NoLeader(cause)))
 	return true
 }
 

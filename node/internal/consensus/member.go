@@ -6,6 +6,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/validate"
 	"github.com/hashicorp/raft"
 )
@@ -84,13 +85,8 @@ func (g *Group) changeMembers(ctx context.Context, change reconfig.Change) error
 	if err := validate.Context(ctx); err != nil {
 		return err
 	}
-
-	c := g.running.Load()
-	switch {
-	case g.draining.Load():
-		return ErrClosed
-	case c == nil:
-		return g.startingError()
+	if err := g.checkDuty(standing.RequestChange); err != nil {
+		return err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
@@ -98,7 +94,7 @@ func (g *Group) changeMembers(ctx context.Context, change reconfig.Change) error
 	stop := context.AfterFunc(g.ctx, cancel) // a stopping node will never find a leader
 	defer stop()
 
-	err := c.reconfigurer.RequestChange(ctx, change)
+	err := g.running.Load().reconfigurer.RequestChange(ctx, change)
 	if g.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrOutcomeUnknown) {
 		return ErrClosed
 	}

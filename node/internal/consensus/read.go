@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -39,7 +40,7 @@ func (g *Group) AwaitReadIndex(ctx context.Context) error {
 	}
 
 	err := c.reads.AwaitReadIndex(ctx)
-	return cmp.Or(g.role.OutOfService(), err) // the node may have gone out of service while we waited
+	return cmp.Or(g.standing.Check(standing.Serve), err) // the node may have gone out of service while we waited
 }
 
 // AwaitApplied waits until the entry at index has been applied to State. It makes no guarantees

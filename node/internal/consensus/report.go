@@ -2,10 +2,12 @@ package consensus
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -49,37 +51,50 @@ const (
 	Leading
 )
 
+// conditionDuties gives the duty that each Condition requires.
+var conditionDuties = [...]standing.Duty{
+	InService: standing.Serve,
+	CaughtUp:  standing.ServeStale,
+	Writable:  standing.Write,
+	Leading:   standing.Write,
+}
+
 // Check returns nil if cond holds, or else the error with which to reject the request. It never
 // blocks, and does not allocate on success.
 func (g *Group) Check(cond Condition) error {
-	if err := g.role.OutOfService(); err != nil {
+	if err := g.checkDuty(conditionDuties[cond]); err != nil {
 		return err
 	}
 
-	isWrite := cond == Writable || cond == Leading
 	c := g.running.Load()
 	switch {
-	case isWrite && g.IsStopping():
-		return ErrClosed
-	case c == nil, cond != InService && g.checkRivalsKnown() != nil:
-		return g.startingError()
 	case cond == CaughtUp && !c.reads.Freshness.HasCaughtUp():
 		return cmp.Or(c.reads.CheckLeaderReachable(), g.startingError())
 	case cond == Leading:
-		return c.checkLeader()
+		return g.checkLeader(c)
 	}
 	return nil
 }
 
+// checkDuty is like Standing.Check, but also says what a starting node is waiting for. Standing cannot
+// do that, because Report consults it.
+func (g *Group) checkDuty(d standing.Duty) error {
+	err := g.standing.Check(d)
+	if errors.Is(err, ErrStarting) {
+		return g.startingError()
+	}
+	return err
+}
+
 // checkLeader returns an error unless this node is a healthy leader.
-func (c *components) checkLeader() error {
+func (g *Group) checkLeader(c *components) error {
 	if c.raft.State() != raft.Leader {
 		if _, ok := c.replica.OtherLeader(); ok {
 			return ErrNotLeader
 		}
 		return ErrNoLeader
 	}
-	if err := c.checkFitness(); err != nil {
+	if err := g.standing.Check(standing.Lead); err != nil {
 		return outcome.NoLeader(err)
 	}
 	return nil

@@ -2,13 +2,12 @@ package consensus
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
@@ -20,7 +19,7 @@ const (
 	rivalGracePeriod   = 4 * time.Second // how long a rival must be gone, so that a restart doesn't count
 )
 
-var errLookingForRivals = errors.New("it is checking that the other listed nodes don't run another cluster")
+const lookingForRivals = "it is checking that the other listed nodes don't run another cluster"
 
 // yieldToPredecessor rejects the data directory of a restored or recovered cluster that has never
 // served, if the cluster that it would replace has resumed. It must be called before the port accepts
@@ -41,22 +40,20 @@ func (g *Group) recordLeaderAt(t time.Time) {
 	g.ledAt.Store(max(g.ledAt.Load(), uint64(max(0, t.UnixMicro()))))
 }
 
-// checkRivalsKnown returns an error if this node must not serve yet because it may have a rival. raft
+// isLookingForRivals reports whether this node must not serve yet because it may have a rival. raft
 // can win an election while the first check is waiting for a node that hangs.
-func (g *Group) checkRivalsKnown() error {
+func (g *Group) isLookingForRivals() bool {
 	select {
 	case <-g.rivalsKnown:
+		return false
 	default:
-		if g.joiner.IsMinority() {
-			return errLookingForRivals
-		}
+		return g.joiner.IsMinority() // the member list can arrive during the first check
 	}
-	return nil
 }
 
 // awaitRivalsKnown waits for the first check for rivals, whose requests all have timeouts.
 func (g *Group) awaitRivalsKnown(ctx context.Context) error {
-	if g.checkRivalsKnown() == nil {
+	if !g.isLookingForRivals() {
 		return nil
 	}
 
@@ -92,7 +89,7 @@ func (w *rivalWatch) check() error {
 	g := w.group
 	if g.joiner.IsMinority() {
 		if rivals := w.look(); len(rivals) > 0 {
-			g.role.SetOutOfService(role.Rival, rivalReason(g.Cluster(), rivals[0]))
+			g.standing.Set(standing.Rival, rivalReason(g.Cluster(), rivals[0]))
 			return nil
 		}
 	}
@@ -103,7 +100,7 @@ func (w *rivalWatch) check() error {
 	if err := g.dir.Update((*datadir.Identity).MarkServed); err != nil {
 		return err
 	}
-	g.role.SetOutOfService(role.Rival, "")
+	g.standing.Set(standing.Rival, "")
 	return nil
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
-	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 )
@@ -44,11 +44,11 @@ func (g *Group) Impose(t *testing.T, cause string) {
 	switch cause {
 	case "starting":
 	case "removed":
-		g.role.SetOutOfService(role.Removed, "advice for a removed node")
+		g.standing.Set(standing.Removed, "advice for a removed node")
 	case "superseded":
-		g.role.SetOutOfService(role.Superseded, "advice for a superseded node")
+		g.standing.Set(standing.Superseded, "advice for a superseded node")
 	case "rival":
-		g.role.SetOutOfService(role.Rival, "advice for a node with a rival")
+		g.standing.Set(standing.Rival, "advice for a node with a rival")
 	case "fenced":
 		g.fence.Store(&fence{Successor: peer.Succession{Cluster: "next"}})
 	case "checking a fence":
@@ -57,13 +57,13 @@ func (g *Group) Impose(t *testing.T, cause string) {
 		g.joiner.ListedNodes = append(g.joiner.ListedNodes, membership.Attributes{Name: "n2"}, membership.Attributes{Name: "n3"})
 		g.joiner.InitialCount = 3
 	case "draining":
-		g.draining.Store(true)
+		g.standing.Set(standing.Draining, shuttingDown)
 	case "withdrawn":
-		g.draining.Store(true)
-		g.withdrawn.Store(true)
+		g.standing.Set(standing.Draining, shuttingDown)
+		g.standing.Set(standing.Withdrawn, shuttingDown)
 	case "read-only":
-		g.draining.Store(true)
-		g.readOnly.Store(true)
+		g.standing.Set(standing.Draining, shuttingDown)
+		g.standing.Set(standing.ReadOnly, shuttingDown)
 	case "failed":
 		g.Fail(errors.New("a fatal error"))
 	case "disk stalled":
@@ -99,13 +99,10 @@ func (g *Group) Verdicts() string {
 	record("Leading", g.Check(Leading))
 	record("change", g.changeMembers(context.Background(), reconfig.Change{TransferTo: g.cfg.Name}))
 
-	if c := g.components(); c != nil {
-		gate := raftGate{g, c}
-		record("replicate", gate.Check())
-		record("receive", gate.Failure())
-		if g.draining.Load() || gate.Check() != nil {
-			record("campaign", errors.New("refused"))
-		}
+	record("replicate", g.standing.Check(standing.Replicate))
+	record("receive", g.standing.Check(standing.Receive))
+	if g.components() != nil && g.standing.Check(standing.Campaign) != nil {
+		record("campaign", errors.New("refused"))
 	}
 	return out.String()
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -101,7 +102,7 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result attem
 // tryElection makes one attempt to call an election. It polls the other voters, and goes ahead if a
 // majority supports an election and this node has the highest rank among them.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) attemptResult {
-	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // unfit to be the leader
+	if e.cfg.Standing.Check(standing.Campaign) != nil {
 		e.hasMajority.Store(false)
 		return attemptResult{retryAfter: maxRetryDelay}
 	}

@@ -33,6 +33,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
@@ -113,17 +114,13 @@ type Config struct {
 	Transport    Transport
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
+	Standing     *standing.Standing
 	Tasks        *syncs.WaitGroup
 	Logger       *zap.Logger
 
-	// CheckFitness returns an error while the node must stay out of Raft, for example because its
-	// disk is stalled or has failed, or it is stepping aside. It is the transport's Gate.Check.
-	CheckFitness func() error
 	// IsWriting reports whether a disk write is in progress and has not stalled. It is provided by
 	// storage.DiskWatch.
 	IsWriting func() bool
-	// Closing reports whether the node is shutting down.
-	Closing func() bool
 	// OnLeaderPoll is called when this node, as the leader, sends a poll request. Doing so gives up
 	// its lease.
 	OnLeaderPoll func()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -71,7 +72,7 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		// A leader with a stalled disk has caused the silence itself. If it called an election as
 		// soon as the write completed, it would win with its longer log, and its slow disk would
 		// hold up the cluster again.
-		selfInflicted := leader == e.self && e.cfg.CheckFitness() != nil
+		selfInflicted := leader == e.self && e.cfg.Standing.Check(standing.Replicate) != nil
 		if !isVoter || leaderChanged || selfInflicted || !lastHeard.Equal(silentSince) {
 			lastLeader = leader
 			silentSince = lastHeard

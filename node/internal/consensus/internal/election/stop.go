@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -48,7 +49,7 @@ func (e *Elections) TransferBeforeStop(drainWrites func(timeout time.Duration)) 
 
 	start := time.Now()
 	log := e.cfg.Logger.With(zap.Uint64("term", e.raft.CurrentTerm()))
-	if err := e.cfg.CheckFitness(); err != nil {
+	if err := e.cfg.Standing.Check(standing.Replicate); err != nil {
 		log.Warn(failed, zap.Error(err))
 		return
 	}
@@ -93,7 +94,7 @@ var StoppingRPC = peer.RPC[struct{}, bool]{Name: "stops", ResponseField: "stops"
 
 // HandleStopping responds to StoppingRPC.
 func (e *Elections) HandleStopping(membership.Self, struct{}) (bool, error) {
-	return e.cfg.Closing(), nil
+	return e.cfg.Standing.Has(standing.Draining), nil
 }
 
 // isAnotherVoterRunning reports whether any other voter is up and not shutting down. A voter that

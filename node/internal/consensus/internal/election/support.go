@@ -8,6 +8,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -39,7 +40,7 @@ type supportResponse struct {
 // As with the vote itself, we don't check that either node is a voter, because the sender's log may
 // contain a promotion that we haven't seen. In a new cluster, only the sender has a log at all.
 func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
-	if err := e.cfg.CheckFitness(); err != nil { // raft would be unable to persist its vote
+	if err := e.cfg.Standing.Check(standing.Replicate); err != nil { // raft would be unable to persist its vote
 		return resp, err
 	}
 
@@ -152,7 +153,7 @@ func (e *Elections) rank() Rank {
 		ID:          string(e.self),
 		Term:        stat("last_log_term"),
 		Index:       stat("last_log_index"),
-		Unready:     e.checkCaughtUp() != nil || e.cfg.Closing(),
+		Unready:     e.checkCaughtUp() != nil || e.cfg.Standing.Check(standing.TakeOver) != nil,
 		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),
 		HasMajority: e.hasMajority.Load(),

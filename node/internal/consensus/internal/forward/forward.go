@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/syncs"
@@ -32,14 +33,13 @@ type Config struct {
 	Replica   *raftstate.Replica
 	Port      *peer.Port
 	Transport *transport.Transport
+	Standing  *standing.Standing
 	Tasks     *syncs.WaitGroup
 	Ctx       context.Context // cancelled when the node stops
 
 	// Propose appends a command to the log if this node is the leader. The outcome can only be
 	// unknown if ctx is done or the node has lost leadership.
 	Propose func(ctx context.Context, c *kv.Command) (kv.Result, error)
-	// CheckWritable returns an error if this node is no longer accepting writes.
-	CheckWritable func() error
 
 	// FaultBlindResend injects a bug for testing: attempts are retried even if they may have been
 	// executed.
@@ -131,7 +131,7 @@ func unknownIfInDoubt(err error, inDoubt bool) error {
 
 // attempt sends a write to the current leader and waits for the outcome.
 func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
-	if err := f.cfg.CheckWritable(); err != nil {
+	if err := f.cfg.Standing.Check(standing.Write); err != nil {
 		return kv.Result{}, outcome.NotApplied(err)
 	}
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/syncs"
@@ -149,7 +150,7 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 
 	*index = r.Raft.CommitIndex()
 	leaderTerm, ok := r.LeaderTerm()
-	if !ok || leaderTerm != term || s.f.cfg.CheckWritable() != nil {
+	if !ok || leaderTerm != term || s.f.cfg.Standing.Check(standing.Write) != nil {
 		return outcome.ErrNotLeader
 	}
 	return nil

@@ -25,8 +25,7 @@ var (
 	// ErrLeaderUnreachable means that the node is receiving the leader's appends but cannot connect
 	// to it.
 	ErrLeaderUnreachable = errors.New("the node cannot connect to the leader")
-	// ErrOutOfService means that the node must not serve requests; see
-	// role.Reporter.SetOutOfService.
+	// ErrOutOfService means that the node must not serve requests; see package standing.
 	ErrOutOfService = errors.New("the node is out of service")
 )
 

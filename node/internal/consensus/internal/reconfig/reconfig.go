@@ -21,6 +21,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/raftstate"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
@@ -63,8 +64,9 @@ type Config struct {
 	MaxDataBytes     uint64 // quota to set as leader; if zero, it is derived from the voters' memory
 	WriteTimeout     time.Duration
 
-	Role   *role.Reporter
-	Logger *zap.Logger
+	Standing *standing.Standing
+	Role     *role.Reporter
+	Logger   *zap.Logger
 }
 
 // New returns a Reconfigurer for a running raft. Call Run to start it.
@@ -100,7 +102,7 @@ func (r *Reconfigurer) Run(ctx context.Context) {
 		maxSilence := max(time.Second, r.Timeouts.Heartbeat)
 		switch {
 		case r.Replica.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
-			r.Role.SetOutOfService(role.Removed, "")
+			r.Standing.Set(standing.Removed, "")
 		case time.Since(lastRemovalCheck) >= maxSilence:
 			r.checkRemoved(ctx)
 			lastRemovalCheck = time.Now()

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -39,7 +39,7 @@ func TestAppendReturnsOnlyAfterLeaderHasStoredEntries(t *testing.T) {
 	defer release()
 	trans := New(f.leader, Config{
 		Raft: noRaft, Self: "b", MemberName: idAsName, PeerProgress: NewPeerProgress(),
-		RaftLog: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Log: zap.NewNop(),
+		RaftLog: log, Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 1 << 20, Log: zap.NewNop(),
 	})
 
 	done := make(chan error, 1)

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/test/fuzzing"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -79,7 +79,7 @@ func FuzzRaftRPC(f *testing.F) {
 	})
 	tr := New(inner, Config{
 		Raft: noRaft, Self: "a", MemberName: idAsName, PeerProgress: NewPeerProgress(),
-		RaftLog: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Log: zap.NewNop(),
+		RaftLog: slowLog{}, Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 1 << 20, Log: zap.NewNop(),
 	})
 	f.Cleanup(func() { tr.Close() })
 

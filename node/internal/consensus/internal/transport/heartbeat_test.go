@@ -43,7 +43,7 @@ func startUnplugged(t *testing.T) (*raft.Raft, *heartbeatTap) {
 	inner := raft.NewNetworkTransportWithLogger(unplugged{make(chan struct{})}, 1, time.Second, hclog.NewNullLogger())
 	tap := &heartbeatTap{Transport: New(inner, Config{
 		Raft: running.Load, Self: "a", MemberName: idAsName, PeerProgress: NewPeerProgress(),
-		RaftLog: store, Gate: store.Disk, MaxBytes: 1 << 20, Log: zap.NewNop(),
+		RaftLog: store, Standing: standingOn(store.Disk), WritingFor: store.Disk.WritingFor, MaxBytes: 1 << 20, Log: zap.NewNop(),
 	})}
 
 	cfg := raft.DefaultConfig()

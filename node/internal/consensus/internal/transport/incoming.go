@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/hashicorp/raft"
 )
@@ -179,7 +180,7 @@ func (t *Transport) deliver(rpc raft.RPC) bool {
 // since requests whose callers have timed out would otherwise pile up here, each holding a
 // connection. After a disk failure, nothing is delivered to raft.
 func (t *Transport) send(rpc raft.RPC) error {
-	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {
+	for err := t.cfg.Standing.Check(standing.Receive); ; err = t.cfg.Standing.Check(standing.Replicate) {
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -181,7 +182,7 @@ func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Du
 	if t.cfg.HeartbeatTimeout > maxAdaptiveTimeout {
 		return t.cfg.HeartbeatTimeout, measured
 	}
-	delay = max(delay, t.cfg.Gate.WritingFor())
+	delay = max(delay, t.cfg.WritingFor())
 	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), measured
 }
 
@@ -262,7 +263,7 @@ func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duratio
 	const recheckInterval = minLeaderTimeout / heartbeatsPerTimeout
 	last := t.cfg.PeerProgress.ackFor(peer, term)
 	silence := time.Since(last.sent)
-	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Gate.Check() != nil {
+	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Standing.Check(standing.Replicate) != nil {
 		return recheckInterval
 	}
 	if next, measured := t.timeoutFor(peer, term); !measured && next < t.cfg.HeartbeatTimeout {

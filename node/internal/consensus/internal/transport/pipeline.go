@@ -5,12 +5,13 @@ import (
 	"sync"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
 // AppendEntriesPipeline implements raft.Transport.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
-	if err := t.cfg.Gate.Check(); err != nil {
+	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return nil, err
 	}
 	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, addr)
@@ -80,7 +81,7 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 // delay it if there are no more writes. The last request's future is returned, but raft receives
 // all of them through Consumer.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := p.t.cfg.Gate.Check(); err != nil {
+	if err := p.t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return nil, err
 	}
 	entries, err := p.t.entriesFor(p.id, args)

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
@@ -103,7 +104,7 @@ func (t *Transport) sendToRaft(timeout time.Duration, buildMessage func() any) b
 
 // acceptTransfer handles a leadership transfer to this node by calling an election.
 func (t *Transport) acceptTransfer(req *raft.TimeoutNowRequest) error {
-	if t.cfg.IsDraining() {
+	if t.cfg.Standing.Check(standing.TakeOver) != nil {
 		return errors.New("it is also stopping")
 	}
 	valid := func() bool { return t.localState().check(req) == nil }
@@ -121,7 +122,7 @@ func (t *Transport) acceptTransfer(req *raft.TimeoutNowRequest) error {
 func (t *Transport) TimeoutNow(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse,
 ) error {
-	if err := t.cfg.Gate.Check(); err != nil {
+	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return err
 	}
 

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
@@ -87,7 +88,7 @@ type Config struct {
 	Raft         func() *raft.Raft          // returns nil until raft has started; peers can't connect before then
 	PeerProgress *PeerProgress
 	RaftLog      RaftLog
-	Gate         Gate
+	Standing     *standing.Standing
 
 	// MaxBytes limits the total size of the entries in an AppendEntries request. An entry that
 	// exceeds it is sent on its own.
@@ -97,8 +98,8 @@ type Config struct {
 	// transfer. It is also the upper bound on the leader timeout.
 	HeartbeatTimeout time.Duration
 
-	// IsDraining reports whether the node is shutting down.
-	IsDraining func() bool
+	// WritingFor returns how long the current disk write has been running, or 0 if there is none.
+	WritingFor func() time.Duration
 
 	// OnSlowerThanMajority is called when this leader's disk lags behind a majority by DiskTimeout.
 	// It returns an error if the leader must step aside, and is provided by storage.DiskWatch. If
@@ -130,17 +131,6 @@ type RaftLog interface {
 	HasSpaceFor(entries []*raft.Log) bool
 	CheckSnapshotSpace(size int64) error
 	SnapshotEnd() (index, term uint64)
-}
-
-// A Gate decides whether this node may participate in Raft. A node is excluded while its disk is
-// stalled or has failed, while it is stepping aside, and once its cluster has been superseded.
-type Gate interface {
-	// Check returns an error if the node must not participate right now.
-	Check() error
-	// Failure returns an error if the node is permanently unable to participate.
-	Failure() error
-	// WritingFor returns how long the current disk write has been running, or 0 if there is none.
-	WritingFor() time.Duration
 }
 
 // raft detects these optional interfaces by type assertion. If we didn't implement
@@ -185,7 +175,7 @@ func (t *Transport) Close() error {
 func (t *Transport) AppendEntries(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	if err := t.cfg.Gate.Check(); err != nil {
+	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return err
 	}
 	// Fail fast so that raft's shutdown doesn't block on hung peers.
@@ -219,7 +209,7 @@ func (t *Transport) AppendEntries(
 		if err == nil || !clock.Sleep(t.ctx, heartbeatRetryDelay) {
 			return err
 		}
-		if !t.isLeaderOf(id, args.Term) || t.cfg.Gate.Check() != nil {
+		if !t.isLeaderOf(id, args.Term) || t.cfg.Standing.Check(standing.Replicate) != nil {
 			return err
 		}
 	}
@@ -343,7 +333,7 @@ func (t *Transport) InstallSnapshot(
 	id raft.ServerID, addr raft.ServerAddress,
 	args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
-	if err := t.cfg.Gate.Check(); err != nil {
+	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return err
 	}
 	t.awaitPeer(id, args.Term)

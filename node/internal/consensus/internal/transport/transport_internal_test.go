@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/google/go-cmp/cmp"
@@ -21,7 +22,7 @@ func TestNodeSendsNoRaftRPCsWhileItsDiskIsStalled(t *testing.T) {
 	defer harness.Suspend(func(write func() error) { _ = disk.Do("hang", write) })()
 	for disk.StalledFor() == 0 { // spin until the clock advances
 	}
-	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
+	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Standing: standingOn(disk), WritingFor: disk.WritingFor, MaxBytes: 1}}
 
 	for name, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
@@ -86,7 +87,7 @@ func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
 		t: &Transport{cfg: Config{
 			Raft: noRaft, PeerProgress: NewPeerProgress(), RaftLog: slowLog{},
-			Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1,
+			Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 1,
 		}},
 	}
 	p.ctx, p.cancel = context.WithCancel(t.Context())
@@ -129,7 +130,7 @@ func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.
 func TestReplicationPipelineSplitsOversizedBatch(t *testing.T) {
 	t.Parallel()
 	inner := new(recordingPipeline)
-	cfg := Config{Raft: noRaft, RaftLog: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}
+	cfg := Config{Raft: noRaft, RaftLog: slowLog{}, Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 100}
 	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: cfg}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
@@ -203,7 +204,7 @@ func TestRPCsAreRejectedWhileDiskIsStalled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := storage.NewDiskWatch(time.Second, func(time.Duration, string) {})
-		tr := &Transport{cfg: Config{Raft: noRaft, Gate: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
+		tr := &Transport{cfg: Config{Raft: noRaft, Standing: standingOn(disk), WritingFor: disk.WritingFor}, RPCs: make(chan raft.RPC), ctx: t.Context()}
 		offer := func() (accepted bool, err error) {
 			responses := make(chan raft.RPCResponse, 1)
 			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: responses}) {
@@ -249,3 +250,13 @@ func TestRPCsAreRejectedWhileDiskIsStalled(t *testing.T) {
 
 // idAsName is a Config.MemberName that returns the id unchanged.
 func idAsName(id raft.ServerID) string { return string(id) }
+
+// standingOn returns the standing of a node that has no problems other than those of its disk.
+func standingOn(disk *storage.DiskWatch) *standing.Standing {
+	s := standing.New(nil)
+	s.Bind(standing.DiskFailed, disk.Failure)
+	s.Bind(standing.DiskStalled, disk.Check)
+	return s
+}
+
+func notWriting() time.Duration { return 0 }

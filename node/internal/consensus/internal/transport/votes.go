@@ -7,6 +7,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/hashicorp/raft"
 )
 
@@ -15,7 +16,7 @@ import (
 func (t *Transport) RequestVote(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	if err := t.cfg.Gate.Check(); err != nil {
+	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return err
 	}
 
