@@ -130,7 +130,7 @@ func (g *Group) header() raft.RPCHeader {
 func (g *Group) SendTimeoutNow(to string) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: g.header()}
 	req.Addr = fmt.Append(nil, g.Term()) // see transport.encodeTransferTerm
-	return g.components().transport.NetworkTransport.TimeoutNow(g.memberID(to), "", req, new(raft.TimeoutNowResponse))
+	return g.components().transport.Network.TimeoutNow(g.memberID(to), "", req, new(raft.TimeoutNowResponse))
 }
 
 // RPCHeader returns the header for this node's Raft messages.
@@ -139,7 +139,7 @@ func (g *Group) RPCHeader() raft.RPCHeader { return g.header() }
 // Send sends a Raft message to another node. For an InstallSnapshotRequest, state is the snapshot's
 // contents.
 func (g *Group) Send(to string, message any, state []byte) error {
-	id, trans := g.memberID(to), g.components().transport.NetworkTransport
+	id, trans := g.memberID(to), g.components().transport.Network
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
 		return trans.AppendEntries(id, "", req, new(raft.AppendEntriesResponse))

@@ -13,7 +13,7 @@ import (
 func (t *Transport) dispatch() {
 	for {
 		select {
-		case rpc := <-t.NetworkTransport.Consumer():
+		case rpc := <-t.Network.Consumer():
 			t.handle(rpc)
 		case t.hint = <-t.hints:
 			if rpc, ok := t.hintToAppend(t.hint); ok {
@@ -112,7 +112,7 @@ func clampCommit(req *raft.AppendEntriesRequest) (commit uint64) {
 // SetHeartbeatHandler implements raft.Transport. handle is a fast path that bypasses raft's main
 // loop, which may be blocked on the disk.
 func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
-	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) { t.routeHeartbeat(rpc, handle) })
+	t.Network.SetHeartbeatHandler(func(rpc raft.RPC) { t.routeHeartbeat(rpc, handle) })
 }
 
 // routeHeartbeat passes a heartbeat to handle if that cannot change the term, and to raft's main

@@ -14,7 +14,7 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 	if err := t.cfg.Standing.Check(standing.Replicate); err != nil {
 		return nil, err
 	}
-	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, addr)
+	inner, err := t.Network.AppendEntriesPipeline(id, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -132,7 +132,7 @@ func (t *Transport) TimeoutNow(
 	result := make(chan error, 1)
 	go func() { // can't leak, since the port closes stalled connections
 		result <- retryStaleConn(func() error {
-			return t.NetworkTransport.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
+			return t.Network.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
 		})
 		t.Changed.Notify()
 	}()

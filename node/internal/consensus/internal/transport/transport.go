@@ -23,7 +23,9 @@ import (
 // Transport wraps raft's network transport with additional checks and limits. See
 // docs/internals/libraries.md for the rationale.
 type Transport struct {
-	*raft.NetworkTransport // provides the methods that need no extra checks
+	// Network is the wrapped transport. It is not embedded, or a method that a later raft adds to its
+	// interface would compile and bypass every check. Only tests use it from outside.
+	Network *raft.NetworkTransport
 
 	// RPCs delivers validated incoming messages to raft.
 	RPCs chan raft.RPC
@@ -144,13 +146,13 @@ var (
 func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 	cfg.Log = cfg.Log.Named("port")
 	t := &Transport{
-		NetworkTransport: inner,
-		RPCs:             make(chan raft.RPC),
-		ReceivedIndex:    make(chan uint64, 1),
-		cfg:              cfg,
-		readTimeout:      snapshotReadTimeout,
-		delays:           delayTracker{limit: cfg.HeartbeatTimeout, start: clock.Now()},
-		hints:            make(chan commitHint, 1),
+		Network:       inner,
+		RPCs:          make(chan raft.RPC),
+		ReceivedIndex: make(chan uint64, 1),
+		cfg:           cfg,
+		readTimeout:   snapshotReadTimeout,
+		delays:        delayTracker{limit: cfg.HeartbeatTimeout, start: clock.Now()},
+		hints:         make(chan commitHint, 1),
 	}
 
 	t.ctx, t.cancel = context.WithCancel(context.Background())
@@ -165,11 +167,22 @@ func (t *Transport) Abandon() { t.cancel() }
 // Close implements raft.WithClose; raft calls it when it shuts down.
 func (t *Transport) Close() error {
 	t.Abandon()
-	err := t.NetworkTransport.Close()
-	t.CloseStreams() // raft leaves its pooled connections open
+	err := t.Network.Close()
+	t.Network.CloseStreams() // raft leaves its pooled connections open
 	t.wg.Wait()
 	return err
 }
+
+// LocalAddr implements raft.Transport.
+func (t *Transport) LocalAddr() raft.ServerAddress { return t.Network.LocalAddr() }
+
+// EncodePeer implements raft.Transport.
+func (t *Transport) EncodePeer(id raft.ServerID, addr raft.ServerAddress) []byte {
+	return t.Network.EncodePeer(id, addr)
+}
+
+// DecodePeer implements raft.Transport.
+func (t *Transport) DecodePeer(buf []byte) raft.ServerAddress { return t.Network.DecodePeer(buf) }
 
 // AppendEntries implements raft.Transport.
 func (t *Transport) AppendEntries(
@@ -235,7 +248,7 @@ func (t *Transport) doRoundTrip(
 	id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
 	sent := clock.Now()
-	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
+	err := t.Network.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.delays.recordResult(id, args, sent, err)
 
@@ -342,7 +355,7 @@ func (t *Transport) InstallSnapshot(
 	}
 
 	sent := clock.Now()
-	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
+	err := t.Network.InstallSnapshot(id, addr, args, resp, data)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.recordReplication(id, args.Term, sent, err)
 

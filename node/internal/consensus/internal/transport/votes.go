@@ -21,7 +21,7 @@ func (t *Transport) RequestVote(
 	}
 
 	t.tally.recordRequest(id, args.Term)
-	err := retryStaleConn(func() error { return t.NetworkTransport.RequestVote(id, addr, args, resp) })
+	err := retryStaleConn(func() error { return t.Network.RequestVote(id, addr, args, resp) })
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.tally.recordResult(id, args.Term, err == nil && resp.Granted)
 	return err
