@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"sync"
@@ -129,7 +130,7 @@ func (x *exchange) nextOrder(backend *routing.Backend) (order upstream.Order, wa
 		return order, waited
 	}
 
-	order.Cluster = x.proxy.Registry.View().Cluster
+	order.Cluster = cmp.Or(order.Cluster, x.proxy.Registry.View().Cluster)
 
 	// A lone request is faster on a dedicated connection. Held requests use a mux regardless of load,
 	// because they reach a new leader in a burst, before we have any connections to it.

@@ -138,6 +138,9 @@ func (f *failure) isCertificateRefusal(err error) bool {
 
 // describeTimeout formats the last attempt's timeout along with the setting that controls it.
 func (f *failure) describeTimeout() string {
+	if f.keyExpired && f.last.Deadline.Before(f.last.Start.Add(f.req.timeout)) {
+		return describeKeyLifetime()
+	}
 	if f.shortened {
 		limit := f.last.Deadline.Sub(f.last.Start).Round(time.Millisecond)
 		return limit.String() + " (half of the remaining --hold-timeout)"
@@ -159,6 +162,10 @@ func (f *failure) describeTimeout() string {
 	return f.req.timeout.String() + " (" + source + ")"
 }
 
+func describeKeyLifetime() string {
+	return keyLifetime.String() + " (for retries under an Idempotency-Key)"
+}
+
 // describeWait formats the request's elapsed time along with the timeout that expired. The elapsed
 // time can exceed the timeout.
 func (f *failure) describeWait() string {
@@ -168,6 +175,9 @@ func (f *failure) describeWait() string {
 	}
 	if f.req.isRead() && !f.now.Before(f.readDeadline) {
 		limit = f.describeTimeout()
+	}
+	if f.keyExpired {
+		limit = describeKeyLifetime()
 	}
 
 	return fmt.Sprintf(" within %v; the limit is %s", f.now.Sub(f.req.arrived).Round(time.Millisecond), limit)

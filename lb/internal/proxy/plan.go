@@ -46,6 +46,7 @@ type plan struct {
 	isLongRunning bool // see upstream.Request.IsLongRunning
 	isKeyRead     bool // a single-key GET, or a small POST /kv/get, which is how our clients read one key
 	canNumber     bool // a write that is eligible for a sequence number
+	hasKey        bool // a write to /kv, other than a batch, whose Idempotency-Key can stand in for a number
 	canMux        bool // a key read, or a write that can use a mux if it is numbered
 	needsAck      bool // the cluster may store a large response under the write's number
 }
@@ -108,6 +109,7 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 	isRoute := p.target == upstream.Route
 	p.canNumber = !body.isStreamed && (p.endpoint.IsWrite() || (isRoute && !body.isUpgrade))
 	isSingleWrite := p.endpoint.IsWrite() && p.endpoint != protocol.EndpointBatch
+	p.hasKey = p.canNumber && isSingleWrite && len(head.Get(protocol.HeaderIdempotencyKey)) > 0
 	p.canMux = p.canNumber && isSingleWrite && body.size <= httpmsg.MaxSmallRequest
 
 	isLargeTxn := body.size > maxSmallTxn && p.endpoint == protocol.EndpointTxn

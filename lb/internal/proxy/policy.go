@@ -38,7 +38,8 @@ type policy interface {
 // A summary is the part of a policy's state that affects what the client is told.
 type summary struct {
 	inDoubt        bool      // the write may have been executed, and we have no result for it
-	fromOldCluster bool      // its sequence number belongs to a cluster that has been replaced
+	fromOldCluster bool      // its sequence number or key belongs to a cluster that has been replaced
+	keyExpired     bool      // it is in doubt, and keyLifetime has passed
 	shortened      bool      // the last attempt's deadline was shortened to leave time for a replay
 	readDeadline   time.Time // zero for a write
 }

@@ -39,6 +39,8 @@ type numberer interface {
 //   - The number is kept. Before the end, it is released only on Hold, which Decide rules out, and by pick
 //     and begin, which check for doubt.
 //   - pick returns only a leader that deduplicates and belongs to the number's cluster.
+//
+// If a write gets no number, its own Idempotency-Key takes the number's place for a limited time (keyed.go).
 type writePolicy struct {
 	req     *request
 	numbers numberer
@@ -46,7 +48,8 @@ type writePolicy struct {
 	history history
 
 	inDoubt  bool
-	declined bool // the route does not accept sequence numbers
+	declined bool   // the route does not accept sequence numbers
+	key      keyUse // of the first attempt that may have been executed, or else the most recent
 
 	picked leaderChoice // for the next attempt
 	tried  leaderChoice // for the current or most recent attempt
@@ -63,6 +66,7 @@ type leaderChoice struct {
 	term      uint64
 	epoch     uint64 // see routing.View.LeaderEpoch
 	useNumber bool   // the write is eligible for a number, and the leader deduplicates
+	keyScope  keyScope
 }
 
 func (p *writePolicy) start(req *request, numbers numberer, t *traffic.Traffic) {
@@ -83,8 +87,12 @@ func (p *writePolicy) pick(view *routing.View) *routing.Backend {
 		epoch:     view.LeaderEpoch,
 		useNumber: wantsNumber && !p.numbers.fromOldCluster() && view.Deduplicates(leader),
 	}
+	if p.req.hasKey {
+		p.picked.keyScope = leaderKeyScope(view)
+	}
 
-	couldExecuteTwice := p.inDoubt && !p.picked.useNumber
+	knowsKey := !p.key.isSet() || p.picked.keyScope == p.key.scope
+	couldExecuteTwice := p.inDoubt && (!p.picked.useNumber || !knowsKey)
 	// A newly elected leader queues API writes until it is ready for them. Other writes have to be
 	// held here until it reports that it is accepting writes.
 	tooEarly := view.LeaderPending && !p.req.endpoint.IsWrite()
@@ -104,11 +112,13 @@ func (p *writePolicy) pickHeld(view *routing.View, _ time.Time) (*routing.Backen
 
 // begin numbers the write if the leader deduplicates.
 //
-// The leader can change while it waits for a number. Order.Epoch catches this for a numbered write. An
-// unnumbered write is still sent to the old leader, which rejects it.
+// The leader can change while it waits for a number. Order.Epoch catches this for a write that can be
+// replayed. Any other is still sent to the old leader, which rejects it.
 func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResult) {
 	switch {
-	case p.inDoubt: // it has a number, or Decide would not have allowed this attempt
+	case p.inDoubt && p.key.expired(time.Now()):
+		return upstream.Order{}, waitExpired
+	case p.inDoubt: // it has a number or a key, or Decide would not have allowed this attempt
 		p.traffic.Replays.Add(1)
 	case !p.picked.useNumber:
 		p.numbers.release()
@@ -125,11 +135,25 @@ func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResul
 	p.shortened = false
 
 	order.Session, order.Sequence = p.numbers.number()
+	if !p.inDoubt {
+		p.key = keyUse{}
+		if order.Sequence == 0 && p.req.hasKey && p.tried.useNumber {
+			p.key = keyUse{scope: p.tried.keyScope, expires: now.Add(keyLifetime)}
+		}
+	}
+
+	order.CanReplay = order.Sequence != 0 || p.key.isSet()
+	order.Epoch = p.tried.epoch
+	if p.key.isSet() {
+		order.Cluster = p.key.scope.cluster
+		if p.inDoubt {
+			order.Deadline = earlier(order.Deadline, p.key.expires)
+		}
+	}
 	if order.Sequence == 0 {
 		return order, waitReady
 	}
 
-	order.Epoch = p.tried.epoch
 	order.Withdraw = p.declined
 	if p.req.canMux && p.muxFailures < maxMuxFailures {
 		order.Mux = &backend.Pool.WriteMux
@@ -147,7 +171,7 @@ func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResul
 }
 
 // Abandon implements upstream.Watcher. It only concerns app requests, because a change of leader aborts
-// numbered writes by itself.
+// writes that can be replayed by itself.
 func (p *writePolicy) Abandon(pending upstream.Pending) error {
 	sentAt := pending.Now.Add(-pending.Age)
 	if p.req.target != upstream.NodeAPI && pending.View.IsFrozenAndReplaced(pending.Backend, sentAt) {
@@ -171,13 +195,16 @@ func (p *writePolicy) next(result upstream.Result) retry.Verdict {
 
 	_, number := p.numbers.number()
 	s := p.history.add(p.req, &result, p.tried.term)
-	s.HasSeq = number != 0
+	s.CanReplay = number != 0 || p.key.isSet()
 	s.InDoubtBefore = p.inDoubt
 	s.DeclinedBefore = p.declined
 	if p.req.endpoint == protocol.EndpointBatch && result.Outcome != "" {
 		// A batch's response is not stored under its number, so a write that this attempt rejected may
 		// still have been applied by an earlier one.
 		s.Attempt.Decided = false
+	}
+	if p.key.isSet() {
+		s.Attempt.Decided = isStoredUnderKey(s.Attempt)
 	}
 
 	p.inDoubt = s.InDoubt()
@@ -190,7 +217,7 @@ func (p *writePolicy) next(result upstream.Result) retry.Verdict {
 	}
 
 	now := time.Now()
-	leaderLost := p.inDoubt && s.HasSeq && result.Uncertain() && result.Kind != retry.TimedOut
+	leaderLost := p.inDoubt && s.CanReplay && result.Uncertain() && result.Kind != retry.TimedOut
 	if leaderLost && !p.extended {
 		// Restart the hold timeout, since the wait for a new leader only starts now. Do this at
 		// most once, or a backend that drops every response could keep the write alive forever. A
@@ -198,6 +225,9 @@ func (p *writePolicy) next(result upstream.Result) retry.Verdict {
 		// leader.
 		p.holdDeadline = now.Add(p.req.holdTimeout)
 		p.extended = true
+	}
+	if p.inDoubt && p.key.isSet() {
+		p.holdDeadline = earlier(p.holdDeadline, p.key.expires)
 	}
 	s.HasTime = now.Before(p.holdDeadline)
 
@@ -209,7 +239,12 @@ func (p *writePolicy) next(result upstream.Result) retry.Verdict {
 }
 
 func (p *writePolicy) summary() summary {
-	return summary{inDoubt: p.inDoubt, fromOldCluster: p.numbers.fromOldCluster(), shortened: p.shortened}
+	s := summary{inDoubt: p.inDoubt, fromOldCluster: p.numbers.fromOldCluster(), shortened: p.shortened}
+	if p.inDoubt && p.key.isSet() {
+		s.fromOldCluster = p.picked.keyScope.cluster != p.key.scope.cluster
+		s.keyExpired = p.key.expired(time.Now())
+	}
+	return s
 }
 
 func (p *writePolicy) release() { p.numbers.release() }

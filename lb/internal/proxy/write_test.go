@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/dengine/dengine/lb/internal/retry"
@@ -19,10 +20,11 @@ import (
 type fakeNumbers struct {
 	current, last uint64
 	isOld         bool
+	noSession     bool
 }
 
 func (f *fakeNumbers) acquire(time.Time) waitResult {
-	if f.current == 0 {
+	if f.current == 0 && !f.noSession {
 		f.last++
 		f.current = f.last
 	}
@@ -73,7 +75,8 @@ var (
 
 	newLeader   = event{name: "newLeader", change: func(r *writeRun) { r.elect(true) }}
 	plainLeader = event{name: "plainLeader", change: func(r *writeRun) { r.elect(false) }} // does not deduplicate
-	newCluster  = event{name: "newCluster", change: func(r *writeRun) { r.numbers.isOld = r.numbers.current != 0 }}
+	newCluster  = event{name: "newCluster", change: (*writeRun).replaceCluster}
+	newSession  = event{name: "newSession", change: func(r *writeRun) { r.numbers.noSession = false }}
 	tooLate     = event{name: "tooLate", change: func(r *writeRun) { r.policy.holdDeadline = time.Time{} }}
 )
 
@@ -86,9 +89,19 @@ type writeRun struct {
 	done    bool
 }
 
-func newWriteRun(line string, body bodyShape) *writeRun {
-	settings := &Settings{BackendTimeout: time.Hour, HoldTimeout: time.Hour}
+func newWriteRun(line string, body bodyShape) *writeRun { return startWriteRun(newHead(line), body) }
+
+// newKeyedRun is like newWriteRun, but the write has an Idempotency-Key and the balancer has no session.
+func newKeyedRun(line string, body bodyShape) *writeRun {
 	head := newHead(line)
+	head.Fields = []http1.Field{{Name: []byte(protocol.HeaderIdempotencyKey), Value: []byte("k")}}
+	r := startWriteRun(head, body)
+	r.numbers.noSession = true
+	return r
+}
+
+func startWriteRun(head *http1.Head, body bodyShape) *writeRun {
+	settings := &Settings{BackendTimeout: time.Hour, HoldTimeout: time.Hour}
 	req := &request{plan: classify(head, &routing.View{IsDengine: true}, settings).withBody(head, body), settings: settings}
 
 	r := &writeRun{view: new(routing.View), verdict: retry.Hold}
@@ -99,7 +112,12 @@ func newWriteRun(line string, body bodyShape) *writeRun {
 
 func (r *writeRun) elect(deduplicates bool) {
 	leader := routing.Node{Report: healthcheck.Report{Deduplicates: deduplicates}, Backend: &routing.Backend{Pool: new(pool.Pool)}}
-	r.view = &routing.View{Nodes: []routing.Node{leader}, Term: r.view.Term + 1, LeaderEpoch: r.view.LeaderEpoch + 1}
+	r.view = &routing.View{Nodes: []routing.Node{leader}, Cluster: r.view.Cluster, Term: r.view.Term + 1, LeaderEpoch: r.view.LeaderEpoch + 1}
+}
+
+func (r *writeRun) replaceCluster() {
+	r.numbers.isOld = r.numbers.current != 0
+	r.view.Cluster += "'"
 }
 
 // begin returns the order for the next attempt, or false if the write is held.
@@ -112,8 +130,8 @@ func (r *writeRun) begin() (upstream.Order, bool) {
 		return upstream.Order{}, false
 	}
 
-	order, _ := r.policy.begin(backend)
-	return order, true
+	order, waited := r.policy.begin(backend)
+	return order, waited == waitReady
 }
 
 // end ends an attempt with e.
@@ -124,7 +142,33 @@ func (r *writeRun) end(order upstream.Order, e event) {
 	r.done = r.verdict == retry.Forward || r.verdict == retry.Fail
 }
 
-// The transcript has the number of each attempt, which is 0 if it has none, and then how the write ended.
+// play returns a transcript of events. It has the number of each attempt, which is 0 if it has none, and then
+// how the write ended.
+func (r *writeRun) play(events []event) (got string) {
+	for _, e := range events {
+		if e.change != nil {
+			e.change(r)
+			continue
+		}
+		order, ok := r.begin()
+		if !ok {
+			got += "held"
+			break
+		}
+		if order.Withdraw {
+			got += "withdraw "
+		}
+		got += fmt.Sprint(order.Sequence, " ")
+		r.end(order, e)
+	}
+
+	got += map[retry.Verdict]string{retry.Forward: "forwarded", retry.Fail: "failed"}[r.verdict]
+	if r.policy.summary().inDoubt {
+		got += " in doubt"
+	}
+	return got
+}
+
 func TestWriteKeepsItsNumberWhileInDoubt(t *testing.T) {
 	t.Parallel()
 	const key, batch, route = "PUT /kv/a", "POST /kv/batch", "POST /orders"
@@ -158,55 +202,36 @@ func TestWriteKeepsItsNumberWhileInDoubt(t *testing.T) {
 		{route, []event{broken, broken, newLeader, applied}, "1 1 1 forwarded"},
 		{route, []event{broken, newLeader, broken}, "1 1 failed in doubt"},
 	} {
-		r := newWriteRun(tt.line, bodyShape{})
-		var got string
-		for _, e := range tt.events {
-			if e.change != nil {
-				e.change(r)
-				continue
-			}
-			order, ok := r.begin()
-			if !ok {
-				got += "held"
-				break
-			}
-			if order.Withdraw {
-				got += "withdraw "
-			}
-			got += fmt.Sprint(order.Sequence, " ")
-			r.end(order, e)
-		}
-
-		got += map[retry.Verdict]string{retry.Forward: "forwarded", retry.Fail: "failed"}[r.verdict]
-		if r.policy.summary().inDoubt {
-			got += " in doubt"
-		}
-		if got != tt.want {
+		if got := newWriteRun(tt.line, bodyShape{}).play(tt.events); got != tt.want {
 			t.Errorf("%s after %s: got %q, want %q", tt.line, names(tt.events), got, tt.want)
 		}
 	}
 }
 
 // For every sequence of up to five events, an attempt that follows one that may have been executed must
-// have the same number and go to a leader of the same cluster that deduplicates.
+// have the same number, or the same key and no number, and go to a leader of the same cluster that deduplicates.
 func TestNoSequenceOfEventsExecutesWriteTwice(t *testing.T) {
 	t.Parallel()
 	all := []event{
 		applied, refused, stale, broken, timedOut, rejected, unknown, expired, declined, withdrawn,
-		newLeader, plainLeader, newCluster, tooLate,
+		newLeader, plainLeader, newCluster, newSession, tooLate,
 	}
 
 	for _, tt := range []struct {
-		line string
-		body bodyShape
+		line  string
+		body  bodyShape
+		start func(string, bodyShape) *writeRun
 	}{
-		{"PUT /kv/a", bodyShape{}},
-		{"PUT /kv/a", bodyShape{isStreamed: true}},
-		{"POST /orders", bodyShape{}},
+		{"PUT /kv/a", bodyShape{}, newWriteRun},
+		{"PUT /kv/a", bodyShape{isStreamed: true}, newWriteRun},
+		{"POST /orders", bodyShape{}, newWriteRun},
+		{"PUT /kv/a", bodyShape{}, newKeyedRun},
+		{"PUT /kv/a", bodyShape{isStreamed: true}, newKeyedRun},
+		{"POST /orders", bodyShape{}, newKeyedRun},
 	} {
 		var explore func(events []event)
 		explore = func(events []event) {
-			continues, err := checkWrite(newWriteRun(tt.line, tt.body), events)
+			continues, err := checkWrite(tt.start(tt.line, tt.body), events)
 			if err != nil {
 				t.Fatalf("%s with %+v after %s: %v", tt.line, tt.body, names(events), err)
 			}
@@ -223,6 +248,7 @@ func TestNoSequenceOfEventsExecutesWriteTwice(t *testing.T) {
 // checkWrite plays events, and reports whether more can follow.
 func checkWrite(r *writeRun, events []event) (continues bool, err error) {
 	var executed *upstream.Order // the first attempt that may have been executed
+	var executedIn string
 	for _, e := range events {
 		if e.change != nil {
 			e.change(r)
@@ -235,9 +261,9 @@ func checkWrite(r *writeRun, events []event) (continues bool, err error) {
 		case !ok:
 			return false, nil
 		case executed == nil:
-		case order.Sequence == 0 || order.Sequence != executed.Sequence:
+		case (order.Sequence == 0 && !r.policy.req.hasKey) || order.Sequence != executed.Sequence:
 			return false, fmt.Errorf("sent with number %d after it may have been executed with number %d", order.Sequence, executed.Sequence)
-		case r.numbers.isOld:
+		case r.view.Cluster != executedIn:
 			return false, errors.New("replayed in another cluster")
 		case !r.view.Deduplicates(order.Backend):
 			return false, errors.New("replayed on a leader that does not deduplicate")
@@ -251,7 +277,7 @@ func checkWrite(r *writeRun, events []event) (continues bool, err error) {
 		case e.name == withdrawn.name:
 			executed = nil
 		case e.mayExecute && executed == nil:
-			executed = &order
+			executed, executedIn = &order, r.view.Cluster
 		}
 		if executed != nil && e.name != applied.name && !r.policy.summary().inDoubt {
 			return false, errors.New("it may have been executed, but is not in doubt")

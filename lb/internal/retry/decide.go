@@ -50,8 +50,8 @@ type Attempt struct {
 	// for minutes, so it is not worth waiting for.
 	TableFull bool
 
-	// Decided is set if the response is the state machine's result for the write's sequence number,
-	// whether it was executed by this attempt or an earlier one.
+	// Decided is set if the response is the state machine's result for the write's sequence number or
+	// key, whether it was executed by this attempt or an earlier one.
 	Decided bool
 
 	// SessionExpired is set if the cluster did not recognise the session. This attempt was not
@@ -93,7 +93,7 @@ type Situation struct {
 	CanResend      bool // the whole request is still available to resend
 	HasAlternative bool // another backend is available now; always false for leader-only writes
 	HasTime        bool // there is time for another attempt
-	HasSeq         bool // the write has a sequence number
+	CanReplay      bool // the write has a sequence number, or an idempotency key that stands in for one
 	InDoubtBefore  bool // an earlier attempt may have been executed
 	IsAppRequest   bool // for another service or a route, rather than the node API
 
@@ -123,7 +123,7 @@ func (s Situation) InDoubt() bool {
 
 // replayOrFail returns Replay if the write can be replayed, and Fail otherwise.
 func (s Situation) replayOrFail() Verdict {
-	if s.HasSeq && s.CanResend && s.HasTime {
+	if s.CanReplay && s.CanResend && s.HasTime {
 		return Replay
 	}
 	return Fail
@@ -137,7 +137,7 @@ const (
 	RetrySame                 // retry immediately on the same backend, using a new connection
 	RetryOther                // retry immediately on another backend
 	Hold                      // wait for a backend that can serve the request
-	Replay                    // wait for a backend that deduplicates by sequence number
+	Replay                    // wait for a backend that deduplicates
 	Resend                    // retry immediately without a sequence number
 	Withdraw                  // ask the leader to rule out the sequence number; see protocol.HeaderWithdraw
 	Fail                      // respond with an error from the balancer
@@ -147,7 +147,7 @@ const (
 //
 // Reads are always safe to retry. A write can be retried only if no attempt was executed, which we
 // know if nothing was sent or the backend says so. Failing that, it can only be replayed with the
-// same sequence number on a backend that deduplicates.
+// same sequence number or idempotency key on a backend that deduplicates.
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {

@@ -34,8 +34,8 @@ func TestRetryDecisionDependsOnResultOfAttempt(t *testing.T) {
 	appRequest := func(s *Situation) { s.IsAppRequest = true }
 	unready := func(s *Situation) { s.Attempt.Unready = true }
 	lostAgain := func(s *Situation) { s.LostAgain = true }
-	withSequence := func(s *Situation) { s.HasSeq = true }
-	inDoubt := func(s *Situation) { s.HasSeq, s.InDoubtBefore = true, true }
+	withSequence := func(s *Situation) { s.CanReplay = true }
+	inDoubt := func(s *Situation) { s.CanReplay, s.InDoubtBefore = true, true }
 	withdrawing := func(s *Situation) { s.DeclinedBefore = true }
 	decided := func(s *Situation) { s.Attempt.Decided = true }
 
@@ -153,12 +153,12 @@ func TestRetriesNeverExecuteWriteTwice(t *testing.T) {
 		switch v {
 		case Forward, Fail:
 		case Withdraw:
-			if !s.HasSeq {
+			if !s.CanReplay {
 				t.Fatalf("withdrew the number of a write that has none: %+v", s)
 			}
 		case Replay:
 			switch {
-			case !s.HasSeq:
+			case !s.CanReplay:
 				t.Fatalf("replayed a write that has no sequence number: %+v", s)
 			case !s.CanResend:
 				t.Fatalf("replayed a write whose body cannot be resent: %+v", s)
@@ -215,7 +215,7 @@ func forEachSituation(visit func(Situation)) {
 	a := &s.Attempt
 	flags := []*bool{
 		&a.Sent, &a.Reused, &a.Unready, &a.TableFull, &a.Decided, &a.SessionExpired, &a.FailedOver,
-		&s.CanResend, &s.HasAlternative, &s.HasTime, &s.HasSeq, &s.InDoubtBefore,
+		&s.CanResend, &s.HasAlternative, &s.HasTime, &s.CanReplay, &s.InDoubtBefore,
 		&s.IsAppRequest, &s.MayCrashNodes, &s.LostAgain, &s.SentBefore,
 	}
 
@@ -235,7 +235,7 @@ func forEachSituation(visit func(Situation)) {
 	}
 
 	// Only a numbered write can be declined, and the decision depends on few fields.
-	s = Situation{Class: Write, HasSeq: true, CanResend: true, IsAppRequest: true}
+	s = Situation{Class: Write, CanReplay: true, CanResend: true, IsAppRequest: true}
 	*a = Attempt{Kind: Responded, Sent: true, Status: protocol.StatusDeclined, Outcome: protocol.NotApplied, Declined: true}
 	for bits := range 1 << 4 {
 		for i, flag := range []*bool{&a.Decided, &s.InDoubtBefore, &s.DeclinedBefore, &s.HasTime} {
@@ -256,9 +256,9 @@ func isPossible(s Situation) bool {
 	case a.Status == 410 && s.HasAlternative:
 		return false // Decide would move the write like a read, but the proxy offers writes no alternative
 	case a.SessionExpired:
-		return s.HasSeq && !a.Decided && a.Status == 409 && a.Outcome == protocol.OutcomeUnknown
+		return s.CanReplay && !a.Decided && a.Status == 409 && a.Outcome == protocol.OutcomeUnknown
 	case a.Decided:
-		return s.HasSeq
+		return s.CanReplay
 	}
 	return true
 }

@@ -274,7 +274,7 @@ func (m *Manager) open(ctx context.Context, view *routing.View) {
 		m.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("slots", s.slots))
 	case refused && state != Refused:
 		m.setState(Refused)
-		m.log.Warn("cannot open a session; writes have no sequence number and will not be retried if their outcome is unknown",
+		m.log.Warn("cannot open a session; a write whose outcome is unknown is retried only if it is to /kv and has an Idempotency-Key",
 			zap.Int("status", resp.Status), zap.String("code", resp.Code()))
 	default:
 		m.shortenWait()

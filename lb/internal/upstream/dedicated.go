@@ -25,7 +25,7 @@ func (t *Trip) sendDedicated() Result {
 		Client:   t.req.ClientAddr,
 		Owner:    t.req.Client.Conn(),
 		NeedsNew: t.order.NeedsNewConn,
-		IsFinal:  t.req.Upload != nil || (!t.req.IsRead && t.order.Sequence == 0),
+		IsFinal:  t.req.Upload != nil || (!t.req.IsRead && !t.order.CanReplay),
 	}
 	conn, err := conns.Get(t.env.DialCtx, want, connectBy)
 	if err != nil {
@@ -40,7 +40,7 @@ func (t *Trip) sendDedicated() Result {
 
 	// Binding the connection ensures that it is closed when the leader changes, so the write cannot
 	// get stuck on a hung former leader.
-	if t.order.Sequence != 0 && !conns.BindToLeader(conn, t.order.Epoch) {
+	if t.order.CanReplay && !conns.BindToLeader(conn, t.order.Epoch) {
 		conns.Put(conn)
 		return t.unreachable(pool.ErrNewLeader)
 	}

@@ -51,11 +51,15 @@ type Order struct {
 
 	Waited time.Duration // how long a long poll has waited already
 
+	// CanReplay is set for a write that the cluster deduplicates. Its attempt is aborted if another backend
+	// becomes the leader after Epoch.
+	CanReplay bool
+	Epoch     uint64
+
 	// The remaining fields are set only for a numbered write.
 	Session  string
 	Sequence uint64
-	Withdraw bool   // see protocol.HeaderWithdraw
-	Epoch    uint64 // the attempt is aborted if another backend becomes the leader after this epoch
+	Withdraw bool // see protocol.HeaderWithdraw
 }
 
 // A Trip makes the attempts for one request, one at a time. It can be reused after Close, which keeps
