@@ -30,8 +30,9 @@ type exchange struct {
 	write  writePolicy
 	slot   slot
 
-	backend *routing.Backend // of the last attempt, if any
-	record  traffic.Record   // for metrics and the access log
+	backend     *routing.Backend // of the last attempt, if any
+	muxFailures int              // attempts that broke or timed out on a mux
+	record      traffic.Record   // for metrics and the access log
 
 	// These are kept for the next request because of their buffers.
 	headers *httpmsg.Request
@@ -84,6 +85,9 @@ func (x *exchange) tryBackends() bool {
 		result := x.trip.Run(order)
 		reportAttempt(registry, &x.req.plan, result)
 		x.waiter.recordAttempt(result)
+		if result.FailedOnMux {
+			x.muxFailures++
+		}
 
 		verdict := x.policy.next(result)
 		if verdict == retry.Forward {
@@ -131,13 +135,7 @@ func (x *exchange) nextOrder(backend *routing.Backend) (order upstream.Order, wa
 	}
 
 	order.Cluster = cmp.Or(order.Cluster, x.proxy.Registry.View().Cluster)
-
-	// A lone request is faster on a dedicated connection. Held requests use a mux regardless of load,
-	// because they reach a new leader in a burst, before we have any connections to it.
-	inFlight := backend.InFlight.Load() + 1
-	if inFlight < int64(x.req.settings.MuxThreshold) && !x.waiter.wasHeld() {
-		order.Mux = nil
-	}
+	order.Mux = chooseMux(&x.req, &order, x.waiter.wasHeld(), x.muxFailures)
 	return order, waitReady
 }
 

@@ -138,23 +138,15 @@ func (f *failure) isCertificateRefusal(err error) bool {
 
 // describeTimeout formats the last attempt's timeout along with the setting that controls it.
 func (f *failure) describeTimeout() string {
-	if f.keyExpired && f.last.Deadline.Before(f.last.Start.Add(f.req.timeout)) {
-		return describeKeyLifetime()
-	}
-	if f.shortened {
+	switch f.shortened {
+	case forReplay:
 		limit := f.last.Deadline.Sub(f.last.Start).Round(time.Millisecond)
 		return limit.String() + " (half of the remaining --hold-timeout)"
+	case byKeyLifetime:
+		return describeKeyLifetime()
 	}
 
-	var source string
-	switch f.req.timeout - f.req.pollWait {
-	case f.req.settings.BackendTimeout:
-		source = "--backend-timeout"
-	case f.req.settings.HoldTimeout:
-		source = "--hold-timeout"
-	default:
-		source = "the timeout for a node's API; a longer --hold-timeout raises it"
-	}
+	source := f.req.timeoutSource.String()
 	if f.req.pollWait > 0 {
 		source = "the request's wait plus " + source
 	}

@@ -22,14 +22,15 @@ func TestErrorSaysWhichTimeoutExpired(t *testing.T) {
 	for want, tt := range map[string]struct {
 		target    string
 		settings  Settings
-		shortened bool
+		shortened shortening
 	}{
 		"5m0s (--backend-timeout)":                       {target: "/app", settings: Settings{BackendTimeout: 300 * s}},
 		"2s (--backend-timeout)":                         {target: "/kv/a", settings: Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
 		"1m0s (--hold-timeout)":                          {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
 		"30s (the timeout for a node's API":              {target: "/kv/a", settings: Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
 		"7s (the request's wait plus --backend-timeout)": {target: "/kv/a?wait=5s", settings: Settings{BackendTimeout: 2 * s}},
-		"5s (half of the remaining --hold-timeout)":      {target: "/kv/a", shortened: true, settings: Settings{BackendTimeout: 300 * s}},
+		"5s (half of the remaining --hold-timeout)":      {target: "/kv/a", shortened: forReplay, settings: Settings{BackendTimeout: 300 * s}},
+		"15s (for retries under an Idempotency-Key)":     {target: "/kv/a", shortened: byKeyLifetime},
 	} {
 		p := classify(newHead("GET "+tt.target), &routing.View{IsDengine: true}, &tt.settings)
 		f := failure{req: &request{plan: p, settings: &tt.settings}, last: last, summary: summary{shortened: tt.shortened}}

@@ -15,9 +15,25 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// nodeTimeout is the response timeout for the node API. It is raised to HoldTimeout if that is
-// longer, and capped at BackendTimeout. A long poll's wait is added on top.
+// nodeTimeout is the usual response timeout for the node API; see nodeAPITimeout.
 const nodeTimeout = 30 * time.Second
+
+// A timeoutSource says what set a request's timeout, so that an error can name it.
+type timeoutSource uint8
+
+const (
+	fromBackendTimeout timeoutSource = iota
+	fromHoldTimeout
+	fromNodeTimeout
+)
+
+func (s timeoutSource) String() string {
+	return [...]string{
+		fromBackendTimeout: "--backend-timeout",
+		fromHoldTimeout:    "--hold-timeout",
+		fromNodeTimeout:    "the timeout for a node's API; a longer --hold-timeout raises it",
+	}[s]
+}
 
 // maxKeyReadBody is the size of the largest POST /kv/get that counts as a key read. It is enough
 // for a few keys, or for one of ordinary length.
@@ -38,8 +54,9 @@ type plan struct {
 
 	// timeout is how long to wait for a backend to start responding. For a read, it covers all attempts
 	// and holds combined.
-	timeout     time.Duration
-	holdTimeout time.Duration // how long the request may wait for a backend
+	timeout       time.Duration
+	timeoutSource timeoutSource // of timeout, without pollWait
+	holdTimeout   time.Duration // how long the request may wait for a backend
 
 	// Set by withBody.
 	isStreamed    bool // the body can be sent only once
@@ -47,7 +64,7 @@ type plan struct {
 	isKeyRead     bool // a single-key GET, or a small POST /kv/get, which is how our clients read one key
 	canNumber     bool // a write that is eligible for a sequence number
 	hasKey        bool // a write to /kv, other than a batch, whose Idempotency-Key can stand in for a number
-	canMux        bool // a key read, or a write that can use a mux if it is numbered
+	isSmallWrite  bool // a small write to /kv, other than a batch
 	needsAck      bool // the cluster may store a large response under the write's number
 }
 
@@ -68,7 +85,8 @@ func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
 	switch {
 	case endpoint != protocol.EndpointNone:
 		p.target = upstream.NodeAPI
-		p.timeout = p.pollWait + min(settings.BackendTimeout, max(nodeTimeout, settings.HoldTimeout))
+		p.timeout, p.timeoutSource = nodeAPITimeout(settings)
+		p.timeout += p.pollWait
 	case view.HasRoutes():
 		p.target = upstream.Route
 	default:
@@ -81,6 +99,17 @@ func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
 		p.holdTimeout = min(settings.HoldTimeout, protocol.FailFastHold)
 	}
 	return p
+}
+
+// nodeAPITimeout returns nodeTimeout, raised to HoldTimeout and capped at BackendTimeout.
+func nodeAPITimeout(settings *Settings) (time.Duration, timeoutSource) {
+	switch {
+	case settings.BackendTimeout <= max(nodeTimeout, settings.HoldTimeout):
+		return settings.BackendTimeout, fromBackendTimeout
+	case settings.HoldTimeout >= nodeTimeout:
+		return settings.HoldTimeout, fromHoldTimeout
+	}
+	return nodeTimeout, fromNodeTimeout
 }
 
 // A bodyShape describes what follows a request's headers.
@@ -100,7 +129,6 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 		singleGet := p.endpoint == protocol.EndpointGet && p.pollWait == 0 && plainGet
 		smallGetMany := p.endpoint == protocol.EndpointGetMany && !body.isStreamed && body.size <= maxKeyReadBody
 		p.isKeyRead = singleGet || smallGetMany
-		p.canMux = p.isKeyRead
 		return p
 	}
 
@@ -110,7 +138,7 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 	p.canNumber = !body.isStreamed && (p.endpoint.IsWrite() || (isRoute && !body.isUpgrade))
 	isSingleWrite := p.endpoint.IsWrite() && p.endpoint != protocol.EndpointBatch
 	p.hasKey = p.canNumber && isSingleWrite && len(head.Get(protocol.HeaderIdempotencyKey)) > 0
-	p.canMux = p.canNumber && isSingleWrite && body.size <= httpmsg.MaxSmallRequest
+	p.isSmallWrite = p.canNumber && isSingleWrite && body.size <= httpmsg.MaxSmallRequest
 
 	isLargeTxn := body.size > maxSmallTxn && p.endpoint == protocol.EndpointTxn
 	p.needsAck = isRoute || isLargeTxn

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/routing"
 )
@@ -14,6 +15,12 @@ import (
 func newHead(line string) *http1.Head {
 	method, target, _ := strings.Cut(line, " ")
 	return &http1.Head{Method: []byte(method), Target: []byte(target), Length: http1.Unframed}
+}
+
+func newRequest(head *http1.Head, body bodyShape, view *routing.View, settings *Settings) *request {
+	req := &request{plan: classify(head, view, settings).withBody(head, body), settings: settings, arrived: time.Now()}
+	req.out.Client = &httpserver.Exchange{Head: *head}
+	return req
 }
 
 func TestPlanFollowsFromRequest(t *testing.T) {
@@ -28,18 +35,18 @@ func TestPlanFollowsFromRequest(t *testing.T) {
 		body bodyShape
 		want string
 	}{
-		{"GET /kv/a", nodes, bodyShape{}, "read key mux"},
+		{"GET /kv/a", nodes, bodyShape{}, "read key"},
 		{"HEAD /kv/a", nodes, bodyShape{}, "read"},
 		{"GET /kv/a?wait=5s", nodes, bodyShape{}, "read long"},
 		{"GET /kv?prefix=a", nodes, bodyShape{}, "read"},
-		{"POST /kv/get", nodes, bodyShape{size: maxKeyReadBody}, "read key mux"},
+		{"POST /kv/get", nodes, bodyShape{size: maxKeyReadBody}, "read key"},
 		{"POST /kv/get", nodes, bodyShape{size: maxKeyReadBody + 1}, "read"},
 		{"POST /kv/get", nodes, bodyShape{isStreamed: true}, "read streamed long"},
-		{"PUT /kv/a", nodes, bodyShape{size: httpmsg.MaxSmallRequest}, "write number mux"},
+		{"PUT /kv/a", nodes, bodyShape{size: httpmsg.MaxSmallRequest}, "write number small"},
 		{"PUT /kv/a", nodes, bodyShape{size: httpmsg.MaxSmallRequest + 1}, "write number"},
 		{"PUT /kv/a", nodes, bodyShape{isStreamed: true}, "write streamed long"},
-		{"POST /kv/txn", nodes, bodyShape{size: maxSmallTxn}, "write number mux"},
-		{"POST /kv/txn", nodes, bodyShape{size: maxSmallTxn + 1}, "write number mux ack"},
+		{"POST /kv/txn", nodes, bodyShape{size: maxSmallTxn}, "write number small"},
+		{"POST /kv/txn", nodes, bodyShape{size: maxSmallTxn + 1}, "write number small ack"},
 		{"POST /kv/batch", nodes, bodyShape{}, "write number"},
 		{"POST /orders", nodes, bodyShape{}, "write number ack"},
 		{"POST /orders", nodes, bodyShape{isUpgrade: true}, "write long ack"},
@@ -50,8 +57,8 @@ func TestPlanFollowsFromRequest(t *testing.T) {
 		p := classify(head, tt.view, settings).withBody(head, tt.body)
 
 		got := p.class.String()
-		names := []string{"streamed", "long", "key", "number", "mux", "ack"}
-		for i, isSet := range []bool{p.isStreamed, p.isLongRunning, p.isKeyRead, p.canNumber, p.canMux, p.needsAck} {
+		names := []string{"streamed", "long", "key", "number", "small", "ack"}
+		for i, isSet := range []bool{p.isStreamed, p.isLongRunning, p.isKeyRead, p.canNumber, p.isSmallWrite, p.needsAck} {
 			if isSet {
 				got += " " + names[i]
 			}

@@ -37,12 +37,21 @@ type policy interface {
 
 // A summary is the part of a policy's state that affects what the client is told.
 type summary struct {
-	inDoubt        bool      // the write may have been executed, and we have no result for it
-	fromOldCluster bool      // its sequence number or key belongs to a cluster that has been replaced
-	keyExpired     bool      // it is in doubt, and keyLifetime has passed
-	shortened      bool      // the last attempt's deadline was shortened to leave time for a replay
-	readDeadline   time.Time // zero for a write
+	inDoubt        bool       // the write may have been executed, and we have no result for it
+	fromOldCluster bool       // its sequence number or key belongs to a cluster that has been replaced
+	keyExpired     bool       // it is in doubt, and keyLifetime has passed
+	shortened      shortening // of the last attempt
+	readDeadline   time.Time  // zero for a write
 }
+
+// A shortening says why an attempt got less time than the plan's timeout.
+type shortening uint8
+
+const (
+	notShortened shortening = iota
+	forReplay               // to leave time for one
+	byKeyLifetime
+)
 
 // crashDuration is how long a crashing process may take to close its port once it has started closing
 // its connections. A request that arrives in between is lost too.

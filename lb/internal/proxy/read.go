@@ -138,10 +138,6 @@ func (p *readPolicy) begin(backend *routing.Backend) (upstream.Order, waitResult
 	if p.req.target == upstream.NodeAPI && p.hasOtherReader(view) {
 		order.ConnectTimeout = min(settings.ConnectTimeout, settings.ReadAttemptTimeout)
 	}
-	if p.req.canMux {
-		order.Mux = &backend.Pool.ReadMux
-		order.MuxTimeout = settings.MuxReadTimeout
-	}
 
 	order.Waited = order.Start.Sub(p.req.arrived)
 	if p.cutPollShort {

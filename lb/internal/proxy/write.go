@@ -10,11 +10,6 @@ import (
 	"github.com/dengine/dengine/lb/internal/upstream"
 )
 
-// maxMuxFailures is how many times a write can fail on a mux before it falls back to a dedicated
-// connection. One failure usually means that the leader was lost, but a second suggests that the
-// write itself is to blame.
-const maxMuxFailures = 2
-
 // A numberer holds a write's sequence number. Only tests use one other than slot.
 type numberer interface {
 	// acquire tries to get a number unless it already has one. It may block until holdDeadline, and
@@ -56,8 +51,7 @@ type writePolicy struct {
 
 	holdDeadline time.Time
 	extended     bool // holdDeadline has been restarted after losing a leader
-	shortened    bool // see summary
-	muxFailures  int  // attempts that broke or timed out on a mux
+	shortened    shortening
 }
 
 // A leaderChoice identifies the leader that pick found.
@@ -129,12 +123,9 @@ func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResul
 	}
 
 	now := time.Now()
-	settings := p.req.settings
-	order := upstream.Order{Backend: backend, Start: now, Deadline: now.Add(p.req.timeout), ConnectTimeout: settings.ConnectTimeout}
-	p.tried = p.picked
-	p.shortened = false
-
+	order := upstream.Order{Backend: backend, Start: now, ConnectTimeout: p.req.settings.ConnectTimeout}
 	order.Session, order.Sequence = p.numbers.number()
+	p.tried = p.picked
 	if !p.inDoubt {
 		p.key = keyUse{}
 		if order.Sequence == 0 && p.req.hasKey && p.tried.useNumber {
@@ -142,32 +133,30 @@ func (p *writePolicy) begin(backend *routing.Backend) (upstream.Order, waitResul
 		}
 	}
 
+	order.Cluster = p.key.scope.cluster
 	order.CanReplay = order.Sequence != 0 || p.key.isSet()
 	order.Epoch = p.tried.epoch
-	if p.key.isSet() {
-		order.Cluster = p.key.scope.cluster
-		if p.inDoubt {
-			order.Deadline = earlier(order.Deadline, p.key.expires)
-		}
-	}
-	if order.Sequence == 0 {
-		return order, waitReady
-	}
+	order.Withdraw = p.declined && order.Sequence != 0
+	order.Deadline, p.shortened = p.attemptDeadline(now, order.Sequence != 0)
+	return order, waitReady
+}
 
-	order.Withdraw = p.declined
-	if p.req.canMux && p.muxFailures < maxMuxFailures {
-		order.Mux = &backend.Pool.WriteMux
+// attemptDeadline returns the deadline for an attempt that starts now.
+func (p *writePolicy) attemptDeadline(now time.Time, isNumbered bool) (time.Time, shortening) {
+	deadline := now.Add(p.req.timeout)
+	if p.inDoubt && p.key.isSet() && p.key.expires.Before(deadline) {
+		return p.key.expires, byKeyLifetime
 	}
 
 	// The network can lose a write without breaking the connection, so time out while there is still
-	// time for a replay. Replays use the full timeout, and so do routes, whose handlers may need it.
+	// time for a replay. Replays use the full timeout, and so do routes, whose handlers may need it. So does a
+	// write that relies on its key, which could otherwise never take longer than keyLifetime.
 	remaining := p.holdDeadline.Sub(now)
-	mayShorten := !p.inDoubt && p.req.target != upstream.Route && remaining > settings.HoldTimeout/2
+	mayShorten := isNumbered && !p.inDoubt && p.req.target != upstream.Route && remaining > p.req.settings.HoldTimeout/2
 	if mayShorten && remaining/2 < p.req.timeout {
-		order.Deadline = now.Add(remaining / 2)
-		p.shortened = true
+		return now.Add(remaining / 2), forReplay
 	}
-	return order, waitReady
+	return deadline, notShortened
 }
 
 // Abandon implements upstream.Watcher. It only concerns app requests, because a change of leader aborts
@@ -186,9 +175,6 @@ func (p *writePolicy) Abandon(pending upstream.Pending) error {
 }
 
 func (p *writePolicy) next(result upstream.Result) retry.Verdict {
-	if result.FailedOnMux {
-		p.muxFailures++
-	}
 	if result.SessionExpired {
 		p.numbers.markExpired()
 	}

@@ -102,7 +102,7 @@ func newKeyedRun(line string, body bodyShape) *writeRun {
 
 func startWriteRun(head *http1.Head, body bodyShape) *writeRun {
 	settings := &Settings{BackendTimeout: time.Hour, HoldTimeout: time.Hour}
-	req := &request{plan: classify(head, &routing.View{IsDengine: true}, settings).withBody(head, body), settings: settings}
+	req := newRequest(head, body, &routing.View{IsDengine: true}, settings)
 
 	r := &writeRun{view: new(routing.View), verdict: retry.Hold}
 	r.policy.start(req, &r.numbers, new(traffic.Traffic))

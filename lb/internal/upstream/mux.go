@@ -8,9 +8,6 @@ import (
 	"github.com/dengine/dengine/lb/internal/pool"
 )
 
-// A mux multiplexes concurrent requests over a single connection to a node. If it closes, every
-// request on it is lost, so it is only used for requests that are safe to retry.
-
 // sendMuxed tries to send the request on a mux. usedMux is false if no mux was available, the node
 // declined the request, or a read failed. None of these executes a write, and the caller must
 // continue the attempt on a dedicated connection.
@@ -98,7 +95,7 @@ func (t *Trip) awaitMuxedRead(m *pool.Mux) error {
 		}
 		// This exceeds the timeout for an unresponsive node so that the Watcher gives up first. A new
 		// connection would not help in that case.
-		limit := max(t.order.MuxTimeout, 2*t.order.Backend.Timeouts.Raise(0))
+		limit := max(t.req.MuxTimeout, 2*t.order.Backend.Timeouts.Raise(0))
 		if now.Sub(respondedAt) >= limit {
 			return nil
 		}

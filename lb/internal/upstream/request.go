@@ -41,6 +41,8 @@ type Request struct {
 	// IdleTimeout is how long a streamed response or a tunnel can be silent. StrandedTimeout applies
 	// instead if its backend appears to be dead.
 	IdleTimeout, StrandedTimeout time.Duration
+
+	MuxTimeout time.Duration // how long a read stays on a mux that delivers no responses
 }
 
 // buildRequest returns the outgoing request for the attempt, without the body.

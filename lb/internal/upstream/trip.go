@@ -44,10 +44,7 @@ type Order struct {
 	ConnectTimeout time.Duration // before it is raised for a slow node
 	NeedsNewConn   bool          // don't use an idle connection
 
-	// Mux is tried before a dedicated connection, unless it is nil. A read leaves it after
-	// MuxTimeout without any responses.
-	Mux        *pool.Mux
-	MuxTimeout time.Duration
+	Mux *pool.Mux // tried before a dedicated connection, unless it is nil
 
 	Waited time.Duration // how long a long poll has waited already
 
