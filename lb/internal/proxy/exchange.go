@@ -49,7 +49,7 @@ func (x *exchange) start() {
 	p := x.proxy
 	x.waiter = waiter{proxy: p, req: &x.req}
 	if x.req.isRead() {
-		x.read.start(p, &x.req, &x.waiter)
+		x.read.start(p, p.Registry, &x.req, &x.waiter)
 		x.policy = &x.read
 	} else {
 		x.slot = slot{proxy: p, req: &x.req, waiter: &x.waiter}

@@ -21,6 +21,13 @@ var (
 	errDraining = errors.New("the balancer is draining")
 )
 
+// A backendSource is what a readPolicy needs to know about the backends. Only tests use one other than
+// routing.Registry.
+type backendSource interface {
+	View() *routing.View
+	Probe(backend *routing.Backend, timeout time.Duration)
+}
+
 // A readPolicy spreads reads over the readers, and moves a read if its backend fails.
 //
 // A long poll is a node API read that blocks until something changes. If it fails over, the next node
@@ -28,10 +35,11 @@ var (
 //
 // While no node is ready, a read that accepts stale data is offered once to each node that is running.
 type readPolicy struct {
-	proxy   *Proxy
-	req     *request
-	waiter  *waiter
-	history history
+	proxy    *Proxy
+	backends backendSource
+	req      *request
+	waiter   *waiter
+	history  history
 
 	deadline   time.Time          // covers all attempts and holds
 	tried      []*routing.Backend // backends tried since the read was last held
@@ -47,9 +55,12 @@ type readPolicy struct {
 	cutPollShort bool          // shutting down, so the long poll must return immediately
 }
 
-func (p *readPolicy) start(proxy *Proxy, req *request, w *waiter) {
+func (p *readPolicy) start(proxy *Proxy, backends backendSource, req *request, w *waiter) {
 	now := time.Now()
-	*p = readPolicy{proxy: proxy, req: req, waiter: w, deadline: now.Add(req.timeout), triedSince: now, isCounted: req.isKeyRead}
+	*p = readPolicy{
+		proxy: proxy, backends: backends, req: req, waiter: w,
+		deadline: now.Add(req.timeout), triedSince: now, isCounted: req.isKeyRead,
+	}
 	p.tried = p.triedBuf[:0]
 	if p.isCounted {
 		proxy.keyReads.Add(1)
@@ -125,7 +136,7 @@ func (p *readPolicy) pickHeld(view *routing.View, now time.Time) (*routing.Backe
 
 func (p *readPolicy) begin(backend *routing.Backend) (upstream.Order, waitResult) {
 	p.tried = append(p.tried, backend)
-	view := p.proxy.Registry.View()
+	view := p.backends.View()
 	p.isStaleAttempt = p.needsStaleReader(view)
 	if p.isStaleAttempt {
 		p.triedStale = append(p.triedStale, backend)
@@ -196,7 +207,7 @@ func (p *readPolicy) checkBackend(pending upstream.Pending) error {
 
 	switch read.Next() {
 	case retry.StepProbe:
-		p.proxy.Registry.Probe(backend, read.HungAfter())
+		p.backends.Probe(backend, read.HungAfter())
 	case retry.StepFailOver:
 		p.proxy.Traffic.ReadFailovers.Add(1)
 		return errCannotServe
@@ -230,7 +241,7 @@ func (p *readPolicy) next(result upstream.Result) retry.Verdict {
 	// Any rejection may be the result of a failover since the read was sent to the backends in p.tried.
 	// After a 410, the node that still has the changes may be one that the failover made us skip. The
 	// exception is an overload, which retrying would make worse.
-	view := p.proxy.Registry.View()
+	view := p.backends.View()
 	rejected := result.Unavailable || (result.Status == fasthttp.StatusGone && p.req.target == upstream.NodeAPI)
 	unstable := p.isStaleAttempt || !view.HasStableLeaderSince(p.triedSince)
 	if rejected && result.Code != protocol.CodeOverloaded && unstable {
