@@ -14,25 +14,44 @@ const MaxMatchBytes = 8 << 20
 // not read. That says nothing about the backend's role.
 var errIncomplete = errors.New("no line matched, but the body is incomplete")
 
-// match returns resp, marked as failed if it has a successful status but no line that matches
-// pattern. An empty pattern accepts any body.
-func match(resp response, pattern string) (response, error) {
-	if pattern == "" || !resp.isSuccess() {
-		return resp, nil
+// match returns resp, marked as failed if it has a successful status but one of the patterns matches
+// none of its lines.
+func match(resp response, patterns []string) (_ response, err error) {
+	if resp.isSuccess() {
+		resp.objection, err = findMismatch(patterns, resp.body, resp.cut)
 	}
-	re, err := regexp.Compile(pattern)
+	return resp, err
+}
+
+// findMismatch describes the first pattern that matches no line of body, or returns "" if there is none.
+// cut is the reason that body is incomplete, if it is.
+func findMismatch(patterns []string, body []byte, cut error) (string, error) {
+	compiled, err := compile(patterns)
 	if err != nil {
-		return response{}, err
+		return "", err
 	}
 
-	switch {
-	case hasMatchingLine(re, resp.body, resp.cut == nil):
-	case resp.cut != nil:
-		return response{}, fmt.Errorf("%w: %w", errIncomplete, resp.cut)
-	default:
-		resp.objection = fmt.Sprintf("no line matches %#q", pattern)
+	for _, re := range compiled {
+		switch {
+		case hasMatchingLine(re, body, cut == nil):
+		case cut != nil:
+			return "", fmt.Errorf("%w: %w", errIncomplete, cut)
+		default:
+			return fmt.Sprintf("no line matches %#q", re), nil
+		}
 	}
-	return resp, nil
+	return "", nil
+}
+
+func compile(patterns []string) (compiled []*regexp.Regexp, err error) {
+	for _, pattern := range patterns {
+		re, err := regexp.Compile(pattern)
+		if err != nil {
+			return nil, err
+		}
+		compiled = append(compiled, re)
+	}
+	return compiled, nil
 }
 
 // hasMatchingLine reports whether re matches a line of body. In an incomplete body, a match must end

@@ -70,8 +70,8 @@ func TestBodyDecidesRole(t *testing.T) {
 
 			for _, isDatabase := range []bool{false, true} {
 				report, err := checkOnce(t, addr, healthcheck.Checks{
-					PrimaryPath: "/metrics", PrimaryMatch: "^leader 1$",
-					ReplicaPath: "/metrics", ReplicaMatch: "^ready 1$",
+					PrimaryPath: "/metrics", PrimaryMatch: []string{"^leader 1$"},
+					ReplicaPath: "/metrics", ReplicaMatch: []string{"^ready 1$"},
 					IsDatabase: isDatabase,
 				})
 				if got := verdict(report, err); got != tt.want {
@@ -93,10 +93,30 @@ func TestPatternsApplyToDefaultPaths(t *testing.T) {
 	} {
 		addr := serve(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "yes") })
 		report, err := checkOnce(t, addr, healthcheck.Checks{
-			IsDatabase: true, PrimaryMatch: tt.primaryMatch, ReplicaPath: "/replica", ReplicaMatch: tt.replicaMatch,
+			IsDatabase: true, PrimaryMatch: strings.Fields(tt.primaryMatch), ReplicaPath: "/replica", ReplicaMatch: strings.Fields(tt.replicaMatch),
 		})
 		if got := verdict(report, err); got != tt.want {
 			t.Errorf("patterns %q and %q: backend is %s (error: %v), want %s", tt.primaryMatch, tt.replicaMatch, got, err, tt.want)
+		}
+	}
+}
+
+func TestEveryPatternMustMatch(t *testing.T) {
+	t.Parallel()
+	for body, want := range map[string]string{
+		"voter\nleader\n":   "leader",
+		"follower\nvoter\n": "follower",
+		"leader\n":          "no role",
+		"follower\n":        "no role",
+		"voter\n":           "no role",
+	} {
+		addr := serve(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) })
+		report, err := checkOnce(t, addr, healthcheck.Checks{
+			PrimaryPath: "/", PrimaryMatch: []string{"leader", "voter"},
+			ReplicaPath: "/", ReplicaMatch: []string{"follower", "voter"},
+		})
+		if got := verdict(report, err); got != want {
+			t.Errorf("body %q: backend is %s (error: %v), want %s", body, got, err, want)
 		}
 	}
 }
@@ -120,7 +140,7 @@ func TestLeaderSurvivesOneResetBody(t *testing.T) {
 		_ = c.Close()
 	})
 
-	seen := watch(t, addr, healthcheck.Checks{PrimaryPath: "/", PrimaryMatch: "leader", Interval: time.Millisecond, Timeout: waitTimeout})
+	seen := watch(t, addr, healthcheck.Checks{PrimaryPath: "/", PrimaryMatch: []string{"leader"}, Interval: time.Millisecond, Timeout: waitTimeout})
 	for range 3 {
 		if o := harness.Receive(t, "an observation", seen); !o.Report.Primary {
 			t.Fatalf("observed %+v, want a primary", o)

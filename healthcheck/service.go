@@ -3,6 +3,7 @@ package healthcheck
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 )
@@ -29,7 +30,7 @@ func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, e
 // a database that is still being promoted, unless a pattern says what a primary looks like.
 func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, error) {
 	r := Report{Role: RoleLeader, Primary: true, Ready: true, Reason: primary.String()}
-	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" || p.checks.PrimaryMatch != "" {
+	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" || len(p.checks.PrimaryMatch) > 0 {
 		return r, nil
 	}
 
@@ -55,7 +56,7 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 		return Report{}, err
 	}
 	statuses := describeBoth(primary, replica)
-	if replica.isServerError() || (p.checks.ReplicaMatch != "" && !replica.isSuccess()) {
+	if replica.isServerError() || (len(p.checks.ReplicaMatch) > 0 && !replica.isSuccess()) {
 		return Report{}, cmp.Or[error](explainDenial(primary, replica), NoRoleError(statuses))
 	}
 	follower := Report{Role: RoleFollower, Replica: true, Following: replica.isSuccess(), Ready: true, Reason: statuses}
@@ -79,6 +80,18 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 		return Report{}, NoRoleError(statuses)
 	}
 	return Report{}, fmt.Errorf("%w: %w", NoRoleError(primary.String()), ErrNoPrimaryPath)
+}
+
+// CheckStandIn returns nil if the backend answers [Checks].StandInPath with a 2xx status.
+func (p *Prober) CheckStandIn(ctx context.Context) error {
+	resp, err := p.get(ctx, p.scheme, p.checks.StandInPath, p.checks.Timeout)
+	if err != nil {
+		return err
+	}
+	if !resp.isSuccess() {
+		return errors.New(resp.String())
+	}
+	return nil
 }
 
 // explainNoRole returns the NoRoleError for a backend without a working replica path, with the most likely

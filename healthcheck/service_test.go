@@ -125,7 +125,7 @@ func TestFailedCheckIsExplained(t *testing.T) {
 	t.Parallel()
 	type checks = healthcheck.Checks
 	denied := ": " + healthcheck.ErrDenied.Error()
-	shared := checks{PrimaryPath: "/m", PrimaryMatch: "a", ReplicaPath: "/m", ReplicaMatch: "b"}
+	shared := checks{PrimaryPath: "/m", PrimaryMatch: []string{"a"}, ReplicaPath: "/m", ReplicaMatch: []string{"b"}}
 	for name, tt := range map[string]struct {
 		checks   checks
 		statuses map[string]int

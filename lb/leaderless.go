@@ -12,6 +12,10 @@ import (
 // path or pattern looks like that, and no backend is down to show it. We can't blame a 404 itself,
 // because some services answer with one on their followers.
 func leaderlessWarning(v *routing.View) string {
+	if v.HasStandIn() {
+		return "no leader is reachable, so writes go to the replica " + v.Leader().Name()
+	}
+
 	follower := slices.IndexFunc(v.Nodes, func(n routing.Node) bool { return n.Up })
 	if v.IsDengine || v.Leader() != nil || follower < 0 {
 		return ""

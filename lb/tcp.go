@@ -43,9 +43,9 @@ func (c *Config) validateHealthAddrs() error {
 				"use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
 				be.HTTP)
 		}
-		if c.TCP && be.Health == "" && c.HealthPort == 0 {
+		if c.TCP && be.Health == "" && c.HealthPort == 0 && c.Checks.PrimarySend == "" {
 			return fmt.Errorf("backend %q: tcp requires a health port that answers HTTP checks; "+
-				"set health-port, or health= in each backend",
+				"set health-port or health= in each backend, or check the service's own port with primary-send",
 				be.HTTP)
 		}
 

@@ -79,7 +79,10 @@ func isTimeout(err error) bool {
 // followers may serve reads and every backend has only ever claimed the lead, as with a catch-all route. Our
 // choice of leader is then arbitrary, and no better informed than the others. r.mu must be held.
 func (r *Registry) hasRoles() bool {
-	return r.cfg.Checks.ReplicaPath == "" || slices.ContainsFunc(r.backends, func(be *Backend) bool { return be.hasRoles })
+	if r.cfg.Checks.ReplicaPath == "" || r.cfg.Checks.PrimarySend != "" {
+		return true
+	}
+	return slices.ContainsFunc(r.backends, func(be *Backend) bool { return be.hasRoles })
 }
 
 // grantClaims assigns a claim to each primary that lacks one. A backend that may be reporting an old
