@@ -133,6 +133,9 @@ func (c *cluster) commitEveryOperation(prefix string, id byte) {
 		},
 	}})
 	commit(kv.Command{Op: kv.OpTxn, ID: inSession(4), Txn: &kv.Txn{Optimistic: true, Checksum: 8, Response: []byte("kept")}})
+	shared := withKey("shared")
+	shared.Shared = true
+	commit(kv.Command{Op: kv.OpTxn, ID: shared, Txn: &kv.Txn{Optimistic: true, Checksum: 10, Response: []byte("shared")}})
 	large := bytes.Repeat([]byte("r"), 257)
 	commit(kv.Command{Op: kv.OpTxn, ID: inSession(5), Txn: &kv.Txn{Optimistic: true, Checksum: 9, Response: large}})
 	commit(kv.Command{Op: kv.OpRenewSession, ID: kv.DedupID{Session: session}, Delivered: []uint64{4, 5}},

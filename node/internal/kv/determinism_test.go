@@ -75,6 +75,7 @@ func (g *generator) command() kv.Command {
 			c.ID.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, g.rnd.IntN(4), len(g.sent)+g.rnd.IntN(5))
 		}
 		c.ID.Scope[0] = byte(g.rnd.IntN(2))
+		c.ID.Shared = g.rnd.IntN(3) == 0
 		c.ID.Fingerprint[0] = byte(g.rnd.IntN(10) / 9)
 	}
 

@@ -16,7 +16,7 @@ import (
 //   - gaps between slots, the first and last slots, and the maximum sequence number
 //   - a closed session and an expired one
 //   - results with every status that can be stored
-//   - idempotency keys
+//   - idempotency keys, including a shared one if the format has them
 func sampleState(t *testing.T, format uint64) *kv.Machine {
 	t.Helper()
 	f := &fixture{t: t, m: new(kv.Machine), term: 3}
@@ -61,6 +61,11 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	f.apply(inSession(optimistic("kept", kv.Change{Key: []byte("t"), Value: []byte("v"), TTL: 1e9}), 2, 20))
 	f.setLimits(func(l *kv.Limits) { l.MaxKeys++ })
 	f.wantResult(inSeries(put("s", "1"), "a", 300), kv.StatusOK, false)
+
+	if format >= kv.Format8 {
+		f.setLimits(func(l *kv.Limits) { l.MaxKeys += 2 })
+		f.wantResult(shared(payment("ada", "k")), kv.StatusOK, false)
+	}
 
 	f.term, f.elapsed = 4, 0
 	f.advance(sessionTimeout / 2)

@@ -29,6 +29,7 @@ func ParseSeries(key []byte) (series []byte, number uint64) {
 
 // A keyLookup is the result of looking up a write in the idempotency table.
 type keyLookup struct {
+	scope  Scope             // where the write's record is, or would be stored
 	key    []byte            // the idempotency key, or the prefix shared by its series
 	number uint64            // the write's number in its series; zero if not in a series
 	last   idempotencyRecord // the existing record, if found
@@ -36,11 +37,23 @@ type keyLookup struct {
 }
 
 // lookupKey looks up id's idempotency key.
+//
+// When the cluster switches to Format8, two copies of a write can differ in DedupID.Shared, and be logged
+// in either order. Each therefore also looks where the other would have been stored.
 func (m *Machine) lookupKey(id *DedupID) keyLookup {
-	var l keyLookup
-	l.key, l.number = ParseSeries(id.Key)
-	l.last, l.found = m.liveRecord(&id.Scope, l.key)
-	return l
+	own := keyLookup{scope: id.Scope}
+	own.key, own.number = ParseSeries(id.Key)
+	own.last, own.found = m.liveRecord(&own.scope, own.key)
+	if own.alreadyUsed() {
+		return own
+	}
+
+	shared := keyLookup{scope: Scope([]byte(sharedScope)), key: own.key, number: own.number}
+	shared.last, shared.found = m.liveRecord(&shared.scope, shared.key)
+	if id.Shared || (shared.alreadyUsed() && shared.last.sender == id.Scope) {
+		return shared
+	}
+	return own
 }
 
 // alreadyUsed reports whether a result is stored for this key or for a later one in its series. If
@@ -49,5 +62,5 @@ func (l *keyLookup) alreadyUsed() bool { return l.found && l.last.number >= l.nu
 
 // isRetry reports whether the existing record belongs to an earlier copy of the same write.
 func (l *keyLookup) isRetry(id *DedupID) bool {
-	return l.found && l.last.number == l.number && l.last.fingerprint == id.Fingerprint
+	return l.found && l.last.number == l.number && l.last.sender == id.Scope && l.last.fingerprint == id.Fingerprint
 }

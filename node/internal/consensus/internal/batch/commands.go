@@ -32,7 +32,7 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 
 	c.count++
 	c.weight = weight
-	c.format = max(c.format, cmd.Op.Introduced())
+	c.format = max(c.format, cmd.Introduced())
 	return true
 }
 
