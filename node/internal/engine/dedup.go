@@ -46,6 +46,11 @@ type DedupID struct {
 	// client's credentials. Only a hash of it is stored. All keys with an empty Scope share one
 	// namespace.
 	Scope []byte
+
+	// Unverified says that Scope is a credential that may be renewed between retries, so it cannot
+	// select a namespace. Update then rejects a retry with another Scope instead of executing it
+	// again, once the cluster has kv.Format8. See kv.DedupID.Shared.
+	Unverified bool
 }
 
 // OpenSession opens a session. Errors wrap ErrNotApplied or ErrOutcomeUnknown. In the latter case a

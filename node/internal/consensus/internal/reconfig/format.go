@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -27,6 +28,26 @@ func (r *Reconfigurer) CheckFormat(format uint64) error {
 		return ErrOldVersions
 	}
 	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(blockers, ", "))
+}
+
+// maxFormatWait limits AwaitFormat, since a membership change can postpone the upgrade.
+const maxFormatWait = time.Second
+
+// AwaitFormat waits for the state to reach format, but only if this node is the leader and no member
+// blocks the upgrade.
+func (r *Reconfigurer) AwaitFormat(ctx context.Context, format uint64) {
+	ctx, cancel := context.WithTimeout(ctx, maxFormatWait)
+	defer cancel()
+
+	for r.Replica.FSM.Format.Load() < format {
+		if _, isLeader := r.Replica.LeaderTerm(); !isLeader || len(r.membersBlockingFormat(format)) > 0 {
+			return
+		}
+		r.CheckNow()
+		if !clock.Sleep(ctx, progressInterval) {
+			return
+		}
+	}
 }
 
 // membersBlockingFormat returns a description of each member that is not known to support format.
