@@ -376,7 +376,7 @@ func TestIdempotencyKeysAreScopedToUser(t *testing.T) {
 	check("ada3", "X-User: ada", "Authorization: Bearer "+secret)
 	check("4") // an empty name is the same as not calling WithUser
 	check("idempotency_key_reused", "Cookie: other")
-	check("5", "Authorization: Basic other")
+	check("idempotency_key_reused", "Authorization: Basic other")
 
 	if err := n.Update(t.Context(), put("banned/ada", "yes")); err != nil {
 		t.Fatal(err)

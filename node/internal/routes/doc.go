@@ -21,12 +21,13 @@
 // the client sent, because middleware may modify each retry differently. Routes without middleware
 // skip all of this.
 //
-// Unless middleware names the user, a response is replayed only if the request's headers match
-// (replay.go). Their digest is stored in the response, as a Dengine- header, and checked by the
-// node that replays it. It is not part of the key's scope, because a retry with a changed header
-// would then be executed twice. Nor is it part of the fingerprint, because nodes with and without
-// the check would then reject each other's retries during an upgrade. For the same reason, a
-// response without a digest is always replayed.
+// Unless middleware names the user, a response is replayed only if the request's headers and site
+// match (replay.go). Their digests are stored in the response, as Dengine- headers, and checked by
+// the node that replays it. They are not part of the key's scope, because a retry with a changed
+// header would then be executed twice. Nor are they part of the fingerprint, because nodes that
+// compare different things would then reject each other's retries during an upgrade. For the same
+// reason, a digest that a response lacks is not compared. The Authorization header is checked by the
+// state machine; see "Whose key it is" in docs/internals/state.md.
 //
 // A graceful shutdown waits for the routes before it drains the node (Table.Drain), because
 // handlers need Update and View, and a write to an ordinary route cannot be retried elsewhere. The

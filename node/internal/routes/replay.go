@@ -13,20 +13,23 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// digestField starts the first header line of a response that is stored under an idempotency key. No
+// These start the first two header lines of a response that is stored under an idempotency key. No
 // version sends a stored Dengine- header to the client. See the package comment.
-const digestField = protocol.HeaderPrefix + "Digest: "
+const (
+	headersField = protocol.HeaderPrefix + "Digest: "
+	siteField    = protocol.HeaderPrefix + "Site: "
+)
 
 // statusLen is the length of the status code that starts an httpapi.StoredResponse.
 const statusLen = 3
 
-var errHeadersDiffer = consensus.Unknown(fmt.Errorf("%w: the first request had different headers", engine.ErrKeyReused))
+var errHeadersDiffer = consensus.Unknown(fmt.Errorf("%w: the first request had different headers or another host name", engine.ErrKeyReused))
 
-// A headerDigest is a hash of the request headers that could identify a user. It is empty if the
-// headers need not be compared.
-type headerDigest string
+// A requestDigest holds hashes of the parts of a request that could identify a user. It is zero if they
+// need not be compared.
+type requestDigest struct{ headers, site string }
 
-func digestHeaders(header http.Header) headerDigest {
+func digestHeaders(header http.Header) string {
 	var names []string
 	for name := range header {
 		if !mayChangeInRetry(name) {
@@ -35,36 +38,53 @@ func digestHeaders(header http.Header) headerDigest {
 	}
 	slices.Sort(names)
 
-	hash := sha256.New()
+	var lines []byte
 	for _, name := range names {
 		for _, value := range header[name] {
-			hash.Write([]byte(name + ":" + value + "\n"))
+			lines = append(lines, name+":"+value+"\n"...)
 		}
 	}
-	return headerDigest(base64.RawStdEncoding.EncodeToString(hash.Sum(nil)[:16]))
+	return shortHash(lines)
+}
+
+func shortHash(data []byte) string {
+	sum := sha256.Sum256(data)
+	return base64.RawStdEncoding.EncodeToString(sum[:16])
 }
 
 // addTo returns the form in which to store an encoded response.
-func (d headerDigest) addTo(response []byte) []byte {
-	if d == "" {
+func (d requestDigest) addTo(response []byte) []byte {
+	if d.headers == "" {
 		return response
 	}
-	return slices.Concat(response[:statusLen], []byte(digestField+d+"\r\n"), response[statusLen:])
+	lines := headersField + d.headers + "\r\n" + siteField + d.site + "\r\n"
+	return slices.Concat(response[:statusLen], []byte(lines), response[statusLen:])
 }
 
 // removeFrom undoes addTo. It reports false if the response was stored for a request with other
-// headers.
-func (d headerDigest) removeFrom(stored string) (response string, ok bool) {
-	rest, found := strings.CutPrefix(stored[min(statusLen, len(stored)):], digestField)
-	if !found {
+// headers, or for another site.
+func (d requestDigest) removeFrom(stored string) (response string, ok bool) {
+	if len(stored) < statusLen {
 		return stored, true
 	}
 
-	digest, rest, _ := strings.Cut(rest, "\r\n")
-	if d != "" && digest != string(d) {
+	rest, sameHeaders := cutField(stored[statusLen:], headersField, d.headers)
+	rest, sameSite := cutField(rest, siteField, d.site)
+	if d.headers != "" && (!sameHeaders || !sameSite) {
 		return "", false
 	}
 	return stored[:statusLen] + rest, true
+}
+
+// cutField removes the first of lines if it starts with field. matches is false if that line has a value
+// other than want.
+func cutField(lines, field, want string) (rest string, matches bool) {
+	rest, found := strings.CutPrefix(lines, field)
+	if !found {
+		return lines, true
+	}
+	value, rest, _ := strings.Cut(rest, "\r\n")
+	return rest, value == want
 }
 
 // mayChangeInRetry reports whether a client or proxy may give a header a different value in each
@@ -84,7 +104,7 @@ func mayChangeInRetry(name string) bool {
 }
 
 var changingNames = []string{
-	// These are already part of the key or its scope.
+	// The state machine compares these, unless the credential is a dengine token.
 	"Authorization", protocol.HeaderIdempotencyKey,
 
 	// The connection and the encoding. A multipart body has a new boundary in each attempt.
@@ -92,7 +112,7 @@ var changingNames = []string{
 	"Date", "Early-Data", "Expect", "Http2-Settings", "Keep-Alive", "Pragma", "Priority", "Proxy-Connection", "Te",
 	"Trailer", "Upgrade",
 
-	// The path that the request took.
+	// The path that the request took. digestSite covers the host names among them.
 	"Cdn-Loop", "Cf-Connecting-Ip", "Fastly-Client-Ip", "Forwarded", "True-Client-Ip", "Via", "X-Client-Ip",
 	"X-Envoy-External-Address", "X-Envoy-Internal", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto",
 	"X-Forwarded-Scheme", "X-Forwarded-Server", "X-Forwarded-Ssl", "X-Original-Forwarded-For", "X-Real-Ip", "X-Scheme",

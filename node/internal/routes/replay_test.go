@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// Version 0.1.0 does not compare headers. The test stands in for such a node by giving the engine the
+// The test stands in for a node that neither stores digests nor shares keys, by giving the engine the
 // same fingerprint.
 func TestRetryIsReplayedAcrossVersions(t *testing.T) {
 	t.Parallel()
