@@ -15,7 +15,7 @@ var layers = map[string][]string{
 		"consensus/internal/outcome", "consensus/internal/hclogzap", // everything up to here is a leaf package
 		"consensus/internal/standing", "kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
 		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/raftstate",
-		"consensus/internal/transport", "consensus/internal/peer",
+		"consensus/internal/transport", "consensus/internal/peer", "consensus/internal/lineage",
 		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",
 		"consensus/internal/reconfig", "consensus/internal/forward", "consensus",
 		"txn", "tasks", "engine", "httpapi", "routes", "server",

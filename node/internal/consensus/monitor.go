@@ -53,7 +53,7 @@ func (g *Group) monitor(c *components) {
 		// As a side effect, Report publishes any change to long-polling health checks.
 		report := g.role.Report()
 		if report.Primary || report.Following {
-			g.recordLeaderAt(clock.Now())
+			g.lineage.RecordLeaderAt(clock.Now())
 		}
 		g.logOutage(&currentOutage, report)
 		blocked = g.rejectIfBlocked(c, blocked)

@@ -35,7 +35,7 @@ func (g *Group) AwaitReadIndex(ctx context.Context) error {
 	if c == nil {
 		return g.startingError()
 	}
-	if err := g.awaitRivalsKnown(ctx); err != nil {
+	if err := g.guard.AwaitRivalsKnown(ctx); err != nil {
 		return err
 	}
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/reconfig"
 	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/test/harness"
@@ -50,9 +49,9 @@ func (g *Group) Impose(t *testing.T, cause string) {
 	case "rival":
 		g.standing.Set(standing.Rival, "advice for a node with a rival")
 	case "fenced":
-		g.fence.Store(&fence{Successor: peer.Succession{Cluster: "next"}})
+		g.standing.When(standing.Fenced, "", func() bool { return true })
 	case "checking a fence":
-		g.fenceChecks.Add(1)
+		g.standing.When(standing.CheckingFence, "", func() bool { return true })
 	case "checking for rivals":
 		g.joiner.ListedNodes = append(g.joiner.ListedNodes, membership.Attributes{Name: "n2"}, membership.Attributes{Name: "n3"})
 		g.joiner.InitialCount = 3

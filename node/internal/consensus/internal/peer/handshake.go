@@ -18,7 +18,7 @@ import (
 )
 
 // A handshake response contains either the incarnations known to the accepting node
-// (incarnations.go) or, after a recovery, the fence (node/internal/consensus/fence.go). Information
+// (incarnations.go) or, after a recovery, the fence (see package lineage). Information
 // only flows to the caller, because only the caller knows that it has reached a member at that
 // member's address. Before trusting the information, it asks the other nodes whether that member
 // has been removed. A fence also identifies the member at whose address the successor was found,

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/lineage"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -44,9 +45,8 @@ type JoinerConfig struct {
 	Ctx           context.Context         // cancelled when the node stops
 	Timeout       time.Duration           // applies to each step of a discovery request
 	SetWaitReason func(string)            // tells operators what this node is waiting for
-	LedAt         func() uint64           // see membership.Neighbour
-	Superseded    func() bool             // reports whether this node is fenced
-	Reconfigurer  func() *Reconfigurer    // returns nil until raft has started
+	Lineage       *lineage.Record
+	Reconfigurer  func() *Reconfigurer // returns nil until raft has started
 	Logger        *zap.Logger
 }
 
@@ -76,6 +76,16 @@ func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 
 // Receive responds to a discovery request. It implements peer.Node.
 func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
+	own := j.Identity()
+	resp := j.Describe()
+	if resp.IsLeader && req.Join != "" {
+		resp.Refused = j.Reconfigurer().handleJoinRequest(req.Join)
+	}
+	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
+}
+
+// Describe returns what this node tells others about itself.
+func (j *Joiner) Describe() peer.DiscoveryResponse {
 	self := j.Self()
 	own := j.Identity()
 	resp := peer.DiscoveryResponse{
@@ -88,8 +98,8 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		Format:      kv.ReadableFormat,
 
 		Generation:    own.Generation,
-		Superseded:    j.Superseded(),
-		LedAt:         j.LedAt(),
+		Superseded:    j.Lineage.IsFenced(),
+		LedAt:         j.Lineage.LedAt(),
 		JoinOnly:      j.JoinOnly,
 		InitRequested: j.initRequests.Load() > 0,
 	}
@@ -106,17 +116,16 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		}
 
 		_, resp.IsLeader = r.Replica.LeaderTerm()
-		if resp.IsLeader && req.Join != "" {
-			resp.Refused = r.handleJoinRequest(req.Join)
-		}
 		if id, ok := r.Replica.OtherLeader(); ok {
 			leader, _ := r.Replica.Members().Find(string(id))
 			resp.LeaderAddr = leader.Raft
 		}
 	}
-
-	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
+	return resp
 }
+
+// DescribeOthers returns what the other nodes in the settings say about themselves, keyed by name.
+func (j *Joiner) DescribeOthers() map[string]peer.DiscoveryResponse { return j.discover("") }
 
 // initialNames returns the names of the cluster's initial members.
 func (j *Joiner) initialNames() (names []string) {
@@ -225,7 +234,7 @@ func (j *Joiner) firstStep(intent membership.Intent) (step membership.Step, reas
 
 // directory describes this node's data directory as the others see it.
 func (j *Joiner) directory() membership.Directory {
-	return toDirectory(j.Receive(peer.DiscoveryRequest{}))
+	return toDirectory(j.Describe())
 }
 
 func directories(peers map[string]peer.DiscoveryResponse) map[string]membership.Directory {

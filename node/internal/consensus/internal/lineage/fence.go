@@ -1,4 +1,4 @@
-package consensus
+package lineage
 
 import (
 	"cmp"
@@ -27,54 +27,47 @@ import (
 // fenceFile stores the fence in the data directory. An operator can delete it to lift the fence.
 const fenceFile = "succeeded.json"
 
-// A fence records that a cluster has been superseded.
-type fence struct {
+// A Fence records that a cluster has been superseded.
+type Fence struct {
 	Cluster   string          `json:"cluster"`
 	Successor peer.Succession `json:"successor"`
 	Witness   string          `json:"witness"` // address of the node that told us
 }
 
-// handleSuccessor fences this node after learning of a successor at member's address. It ignores
+// HandleSuccessor fences this node after learning of a successor at member's address. It ignores
 // the report if member has been removed, or if the successor was originally found at a removed
 // member's address (s.Member).
-func (g *Group) handleSuccessor(s peer.Succession, member, addr string) {
+func (g *Guard) HandleSuccessor(s peer.Succession, member, addr string) {
 	s.Member = cmp.Or(s.Member, member)
 
 	// A misinformed member repeats its report in every handshake. Return early so that it doesn't
 	// keep blocking this node.
-	if g.fence.Load() != nil || g.joiner.NameOf(s.Member) == "" {
+	if g.fence.Load() != nil || g.Node.NameOf(s.Member) == "" {
 		return
 	}
 
 	g.fenceChecks.Add(1)
 	defer g.fenceChecks.Add(-1)
-	if slices.ContainsFunc(slices.Compact([]string{member, s.Member}), g.joiner.WasRemoved) || g.ctx.Err() != nil {
+	if slices.ContainsFunc(slices.Compact([]string{member, s.Member}), g.Node.WasRemoved) || g.Ctx.Err() != nil {
 		return
 	}
 
-	f := &fence{Cluster: g.Cluster(), Successor: s, Witness: addr}
+	f := &Fence{Cluster: g.cfg.Dir.Identity().Cluster, Successor: s, Witness: addr}
 	if !g.fence.CompareAndSwap(nil, f) {
 		return
 	}
-	if err := datadir.WriteJSON(g.dir.File(fenceFile), f); err != nil {
-		g.log.Error("failed to record that the cluster has been superseded; this node will forget it on restart", zap.Error(err))
+	if err := datadir.WriteJSON(g.cfg.Dir.File(fenceFile), f); err != nil {
+		g.cfg.Log.Error("failed to record that the cluster has been superseded; this node will forget it on restart", zap.Error(err))
 	}
 
-	g.reportFence(g.running.Load()) // Raft must be running, since we recognised the member
-	g.port.Disconnect()
+	g.reportFence() // the log must be loaded, since we recognised the member
+	g.Port.Disconnect()
 }
 
-// loadFence loads the fence saved by an earlier run.
-func (g *Group) loadFence() error {
-	f, err := readFence(g.dir)
-	g.fence.Store(f)
-	return err
-}
-
-// readFence returns the fence in d, or nil if there is none. It ignores a fence that belongs to a
+// ReadFence returns the fence in d, or nil if there is none. It ignores a fence that belongs to a
 // cluster from which the directory has since been recovered.
-func readFence(d *datadir.Dir) (*fence, error) {
-	f := new(fence)
+func ReadFence(d *datadir.Dir) (*Fence, error) {
+	f := new(Fence)
 	err := datadir.ReadJSON(d.Path, d.File(fenceFile), f)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -85,10 +78,10 @@ func readFence(d *datadir.Dir) (*fence, error) {
 	return f, nil
 }
 
-// CheckNotFenced returns an error if the cluster in the stopped node's directory d has been
+// checkNotFenced returns an error if the cluster in the stopped node's directory d has been
 // superseded. Recovering it would supersede the successor in turn, and lose its writes.
-func CheckNotFenced(d *datadir.Dir) error {
-	f, err := readFence(d)
+func checkNotFenced(d *datadir.Dir) error {
+	f, err := ReadFence(d)
 	if f == nil {
 		return err
 	}
@@ -100,7 +93,7 @@ func CheckNotFenced(d *datadir.Dir) error {
 }
 
 // reportFence takes the node out of service if it is fenced, and tells the operator what to do.
-func (g *Group) reportFence(c *components) {
+func (g *Guard) reportFence() {
 	f := g.fence.Load()
 	if f == nil {
 		return
@@ -108,7 +101,7 @@ func (g *Group) reportFence(c *components) {
 
 	reason := fmt.Sprintf("%v: the node at %s reports that cluster %s was recovered or restored to replace cluster %s. ",
 		standing.ErrFenced, f.Witness, f.Successor.Cluster, f.Cluster)
-	index, term := c.store.LastEntry()
+	index, term := g.lastEntry()
 	if index > f.Successor.Index || term > f.Successor.Term { // we have entries that the successor may be missing
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
 			`save them to a new file first by running "backup --stale" on this node, ` +
@@ -116,23 +109,7 @@ func (g *Group) reportFence(c *components) {
 	}
 	reason += fmt.Sprintf("To join the new cluster, stop this node, move the data in %s aside and restart it. "+
 		`To keep the old cluster instead, follow the steps under "Lifting a fence" in docs/operating/recovery.md`,
-		g.dir.Path)
+		g.cfg.Dir.Path)
 
-	g.standing.Set(standing.Superseded, reason)
-}
-
-// successor returns the cluster that superseded this one, or nil if there is none.
-func (g *Group) successor() *peer.Succession {
-	if f := g.fence.Load(); f != nil {
-		return &f.Successor
-	}
-	return nil
-}
-
-// successorCluster returns the successor's cluster id, or "" if there is none.
-func (g *Group) successorCluster() string {
-	if s := g.successor(); s != nil {
-		return s.Cluster
-	}
-	return ""
+	g.cfg.Standing.Set(standing.Superseded, reason)
 }

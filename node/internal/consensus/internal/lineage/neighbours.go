@@ -1,4 +1,4 @@
-package reconfig
+package lineage
 
 import (
 	"cmp"
@@ -14,21 +14,19 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 )
 
-// IsMinority reports whether this node's cluster lacks a majority of the initial members.
-func (j *Joiner) IsMinority() bool { return j.viewpoint().IsMinority() }
-
-// Rivals asks the listed nodes which of them belong to rival clusters; see membership.Viewpoint.Rivals.
+// findRivals asks the listed nodes which of them belong to rival clusters; see membership.Viewpoint.Rivals.
 // A node in known that does not respond is still returned unless its host refuses the connection,
 // because it may only be cut off.
-func (j *Joiner) Rivals(known []membership.Neighbour) []membership.Neighbour {
-	others := j.neighbours()
-	rivals := j.viewpoint().Rivals(others, known)
+func (g *Guard) findRivals(known []membership.Neighbour) []membership.Neighbour {
+	others := g.neighbours()
+	rivals := g.viewpoint().Rivals(others, known)
 
 	for _, old := range known {
 		if slices.ContainsFunc(others, func(n membership.Neighbour) bool { return n.Name == old.Name }) {
 			continue
 		}
-		_, err := j.Port.Discover(j.Ctx, j.ListedNodes[j.indexOf(old.Name)].Raft, peer.DiscoveryRequest{}, j.Timeout)
+		i := slices.IndexFunc(g.ListedNodes, func(a membership.Attributes) bool { return a.Name == old.Name })
+		_, err := g.Port.Discover(g.Ctx, g.ListedNodes[i].Raft, peer.DiscoveryRequest{}, g.Timeout)
 		if !errors.Is(err, syscall.ECONNREFUSED) {
 			rivals = append(rivals, old)
 		}
@@ -41,36 +39,36 @@ const (
 	predecessorPollInterval = 20 * time.Millisecond
 )
 
-// ResumedPredecessor asks the listed and the abandoned nodes whether a cluster that this one would
-// fence has resumed; see membership.Viewpoint.ResumedPredecessor. It gives up waiting when ctx is done.
-func (j *Joiner) ResumedPredecessor(ctx context.Context) *membership.Neighbour {
-	ctx, cancel := context.WithTimeout(ctx, predecessorLoadTimeout)
+// resumedPredecessor asks the listed and the abandoned nodes whether a cluster that this one would
+// fence has resumed; see membership.Viewpoint.ResumedPredecessor.
+func (g *Guard) resumedPredecessor() *membership.Neighbour {
+	ctx, cancel := context.WithTimeout(g.Ctx, predecessorLoadTimeout)
 	defer cancel()
 
 	for delay := predecessorPollInterval; ; delay = min(delay+predecessorPollInterval, time.Second) {
-		resumed, certain := j.viewpoint().ResumedPredecessor(j.formerNeighbours())
+		resumed, certain := g.viewpoint().ResumedPredecessor(g.formerNeighbours())
 		if certain {
 			return resumed
 		}
 
-		j.SetWaitReason("it is waiting for a node of the cluster that it replaces to load its log")
+		g.SetWaitReason("it is waiting for a node of the cluster that it replaces to load its log")
 		if !clock.Sleep(ctx, delay) {
 			return nil
 		}
 	}
 }
 
-func (j *Joiner) viewpoint() membership.Viewpoint {
+func (g *Guard) viewpoint() membership.Viewpoint {
 	return membership.Viewpoint{
-		Neighbour: toNeighbour(j.Receive(peer.DiscoveryRequest{})),
-		Addr:      j.Local.Raft,
-		Ancestors: j.Identity().PredecessorIDs(),
+		Neighbour: toNeighbour(g.Node.Describe()),
+		Addr:      g.Local.Raft,
+		Ancestors: g.cfg.Dir.Identity().PredecessorIDs(),
 	}
 }
 
 // neighbours describes the other listed nodes that respond, sorted by name.
-func (j *Joiner) neighbours() (others []membership.Neighbour) {
-	responses := j.discover("")
+func (g *Guard) neighbours() (others []membership.Neighbour) {
+	responses := g.Node.DescribeOthers()
 	for _, name := range slices.Sorted(maps.Keys(responses)) {
 		others = append(others, toNeighbour(responses[name]))
 	}
@@ -79,16 +77,16 @@ func (j *Joiner) neighbours() (others []membership.Neighbour) {
 
 // formerNeighbours is like neighbours but also asks the members that a recovery has abandoned, since
 // the settings may no longer list them.
-func (j *Joiner) formerNeighbours() (others []membership.Neighbour) {
-	addrs := slices.Clone(j.Identity().Abandoned)
-	for _, m := range j.ListedNodes {
-		if m.Name != j.Local.Name && !slices.Contains(addrs, m.Raft) {
+func (g *Guard) formerNeighbours() (others []membership.Neighbour) {
+	addrs := slices.Clone(g.cfg.Dir.Identity().Abandoned)
+	for _, m := range g.ListedNodes {
+		if m.Name != g.Local.Name && !slices.Contains(addrs, m.Raft) {
 			addrs = append(addrs, m.Raft)
 		}
 	}
 
 	byID := make(map[string]membership.Neighbour) // a node can have two addresses
-	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout, func(_ string, resp peer.DiscoveryResponse) {
+	g.Port.DiscoverEach(g.Ctx, addrs, peer.DiscoveryRequest{}, g.Timeout, func(_ string, resp peer.DiscoveryResponse) {
 		byID[resp.Member] = toNeighbour(resp)
 	})
 	return slices.SortedFunc(maps.Values(byID), func(a, b membership.Neighbour) int { return cmp.Compare(a.Name, b.Name) })

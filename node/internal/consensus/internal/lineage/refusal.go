@@ -1,4 +1,4 @@
-package consensus
+package lineage
 
 import (
 	"errors"
@@ -33,32 +33,31 @@ type rejection struct {
 	Proof       string `json:"proof"`             // shown to the operator
 }
 
-// rejectDataDir stops the node and records the cause for future starts. cause must wrap
-// peer.ErrOlderCopy, transport.ErrConflict or errPredecessorResumed. The node is stopped first in case
-// the disk is slow, but Close waits for the record to be written.
-func (g *Group) rejectDataDir(cause error) {
-	g.rejectOnce.Do(func() {
-		r := rejection{
-			Member:      g.dir.Identity().ID,
-			Incarnation: g.port.Incarnation,
+// Reject stops the node and records the cause for future starts. cause must wrap peer.ErrOlderCopy,
+// transport.ErrConflict or errPredecessorResumed. The node is stopped first in case the disk is slow,
+// but Close waits for the record to be written.
+func (r *Record) Reject(cause error) {
+	r.rejectOnce.Do(func() {
+		stored := rejection{
+			Member:      r.cfg.Dir.Identity().ID,
+			Incarnation: r.cfg.Incarnation,
 			OlderCopy:   errors.Is(cause, peer.ErrOlderCopy),
 			Yielded:     errors.Is(cause, errPredecessorResumed),
 		}
-		r.Proof = strings.TrimPrefix(cause.Error(), r.sentinel().Error()+": ")
+		stored.Proof = strings.TrimPrefix(cause.Error(), stored.sentinel().Error()+": ")
 
-		g.Fail(r.explain(g.dir.Path))
-		if err := datadir.WriteJSON(g.dir.File(rejectionFile), r); err != nil {
-			g.log.Error("failed to record that the data directory was rejected; "+
+		r.cfg.Fail(stored.explain(r.cfg.Dir.Path))
+		if err := datadir.WriteJSON(r.cfg.Dir.File(rejectionFile), stored); err != nil {
+			r.cfg.Log.Error("failed to record that the data directory was rejected; "+
 				"do not restart this node, because it will forget the rejection", zap.Error(err))
 		}
 	})
 }
 
-// checkRejection returns an error if rejectDataDir stopped an earlier run and the rejection still
-// applies.
-func (g *Group) checkRejection() error {
+// checkRejection returns an error if Reject stopped an earlier run and the rejection still applies.
+func (g *Guard) checkRejection() error {
 	var r rejection
-	err := datadir.ReadJSON(g.dir.Path, g.dir.File(rejectionFile), &r)
+	err := datadir.ReadJSON(g.cfg.Dir.Path, g.cfg.Dir.File(rejectionFile), &r)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -67,19 +66,19 @@ func (g *Group) checkRejection() error {
 	}
 
 	// The directory has since been recovered and now belongs to a different member.
-	if r.Member != g.dir.Identity().ID {
+	if r.Member != g.cfg.Dir.Identity().ID {
 		return nil
 	}
 	// The older copy has since been overwritten by another, leaving only rejectionFile behind.
-	if r.OlderCopy && !g.port.Incarnations.Includes(r.Incarnation) {
+	if r.OlderCopy && !g.Port.Incarnations.Includes(r.Incarnation) {
 		return nil
 	}
-	return r.explain(g.dir.Path)
+	return r.explain(g.cfg.Dir.Path)
 }
 
-// CheckNotYielded returns an error if the stopped node's directory d has yielded to its predecessor.
+// checkNotYielded returns an error if the stopped node's directory d has yielded to its predecessor.
 // Recovering it would supersede that cluster after all, and lose its writes.
-func CheckNotYielded(d *datadir.Dir) error {
+func checkNotYielded(d *datadir.Dir) error {
 	var r rejection
 	err := datadir.ReadJSON(d.Path, d.File(rejectionFile), &r)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

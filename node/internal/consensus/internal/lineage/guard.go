@@ -1,0 +1,89 @@
+package lineage
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
+)
+
+// A Guard finds out from the other nodes whether this one may serve. Its owner calls BeforeServing,
+// lets the port accept connections, calls LogLoaded, starts Raft, and then calls CheckRivals followed
+// by Run.
+type Guard struct {
+	GuardConfig
+	*Record
+
+	fenceChecks atomic.Int32                // number of reports being verified by HandleSuccessor
+	lastEntry   func() (index, term uint64) // set by LogLoaded
+	rivalsKnown chan struct{}               // closed once the first check for rivals has ended
+
+	// These belong to CheckRivals and then to Run.
+	rivals []membership.Neighbour
+	seenAt time.Time // when rivals was last confirmed
+}
+
+// GuardConfig configures a Guard.
+type GuardConfig struct {
+	Node        Node
+	Port        *peer.Port
+	Local       membership.Attributes
+	ListedNodes []membership.Attributes // all nodes in the settings, including this one
+	Timeout     time.Duration           // applies to each step of a discovery request
+	Ctx         context.Context         // cancelled when the node stops
+
+	// SetWaitReason tells operators what this node is waiting for.
+	SetWaitReason func(string)
+}
+
+// Node is what a Guard needs to know about the members. reconfig.Joiner implements it.
+type Node interface {
+	// Describe returns what this node tells others about itself.
+	Describe() peer.DiscoveryResponse
+	// DescribeOthers returns the same for the other listed nodes that respond, keyed by name.
+	DescribeOthers() map[string]peer.DiscoveryResponse
+	// NameOf and WasRemoved are as in peer.Node.
+	NameOf(member string) string
+	WasRemoved(member string) bool
+}
+
+// NewGuard returns a Guard that stores its findings in r.
+func NewGuard(r *Record, cfg GuardConfig) *Guard {
+	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{})}
+	r.cfg.Standing.When(standing.CheckingFence, "", func() bool { return g.fenceChecks.Load() > 0 })
+	r.cfg.Standing.When(standing.CheckingRivals, lookingForRivals, g.isLookingForRivals)
+	return g
+}
+
+// BeforeServing returns an error if the data directory must not be used. It must be called before
+// the port accepts connections, because a handshake would fence a predecessor.
+func (g *Guard) BeforeServing() error {
+	if err := g.checkRejection(); err != nil {
+		return err
+	}
+	return g.yieldToPredecessor()
+}
+
+// yieldToPredecessor rejects the data directory of a restored or recovered cluster that has never
+// served, if the cluster that it would replace has resumed.
+func (g *Guard) yieldToPredecessor() error {
+	if !g.cfg.Dir.Identity().Unserved {
+		return nil
+	}
+
+	if old := g.resumedPredecessor(); old != nil {
+		g.Reject(fmt.Errorf("%w: %s belongs to cluster %s, which has had a leader since", errPredecessorResumed, old.Name, old.Cluster))
+	}
+	return context.Cause(g.Ctx)
+}
+
+// LogLoaded takes the node out of service if an earlier run was fenced. lastEntry returns the end of
+// the log. It must be called before Node knows any members.
+func (g *Guard) LogLoaded(lastEntry func() (index, term uint64)) {
+	g.lastEntry = lastEntry
+	g.reportFence()
+}
