@@ -42,6 +42,8 @@ type Profile struct {
 	// Service, if non-nil, replaces the built-in reads and writes. The caller is then responsible
 	// for verifying the data.
 	Service Service `json:"-"`
+	// Spread is how many connections to keep ready for a stall; see noretry.Client.
+	Spread int `json:"-"`
 	// Wake, if non-nil, makes an idle writer send an extra request for each value received.
 	Wake <-chan struct{} `json:"-"`
 }
@@ -104,7 +106,7 @@ const KeyPrefix = "dengine-up.load-"
 func Start(addr string, tlsConfig *tls.Config, p Profile) *Load {
 	l := &Load{
 		Profile:     p,
-		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: tlsConfig, Token: p.Token},
+		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: tlsConfig, Token: p.Token, Spread: p.Spread},
 		lastSuccess: time.Now(),
 		stop:        make(chan struct{}),
 		prefix:      fmt.Sprintf(KeyPrefix+"%08x-", rand.Uint32()),
@@ -220,6 +222,9 @@ func (l *Load) readService() {
 // last acknowledged value.
 func (l *Load) read() {
 	acked := l.writers[rand.IntN(len(l.writers))].acked.Load()
+	if acked == nil { // with many slow writers, it may not have started yet
+		acked = l.writers[0].acked.Load()
+	}
 	if acked == nil { // nothing to read yet
 		select {
 		case <-l.stop:

@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -39,8 +40,13 @@ type Client struct {
 	TLS     *tls.Config   // if nil, connections are not encrypted
 	Token   string        // optional bearer token
 
-	mu   sync.Mutex
-	idle []*conn // most recently used last
+	// Spread, if not zero, is how many connections to keep ready for a burst of concurrent requests.
+	// The first requests each open one, and later requests use them in turn so that none expires.
+	Spread int
+
+	requests atomic.Int64
+	mu       sync.Mutex
+	idle     []*conn // most recently used last
 }
 
 type conn struct {
@@ -78,6 +84,10 @@ func (c *Client) Do(method, path string, body []byte, headers ...string) (Respon
 
 // getConn returns a usable idle connection, or dials a new one.
 func (c *Client) getConn() (*conn, error) {
+	if c.requests.Add(1) <= int64(c.Spread) {
+		return c.dial()
+	}
+
 	for cn := c.popIdle(); cn != nil; cn = c.popIdle() {
 		// Skip connections that the server has closed, since using one would cause a spurious
 		// failure.
@@ -86,7 +96,10 @@ func (c *Client) getConn() (*conn, error) {
 		}
 		cn.Close()
 	}
+	return c.dial()
+}
 
+func (c *Client) dial() (*conn, error) {
 	tcp, err := net.DialTimeout("tcp", c.Addr, min(c.Timeout, connectTimeout))
 	if err != nil {
 		return nil, err
@@ -106,12 +119,17 @@ func (c *Client) getConn() (*conn, error) {
 	return cn, nil
 }
 
-// popIdle removes and returns the most recently used idle connection, or nil if there is none.
+// popIdle removes and returns the idle connection to use next, or nil if there is none.
 func (c *Client) popIdle() *conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.idle) == 0 {
 		return nil
+	}
+	if c.Spread > 0 {
+		cn := c.idle[0]
+		c.idle = c.idle[1:]
+		return cn
 	}
 	cn := c.idle[len(c.idle)-1]
 	c.idle = c.idle[:len(c.idle)-1]

@@ -96,3 +96,28 @@ func TestFailureReasonOmitsServerAddress(t *testing.T) {
 		t.Errorf("failure reason for a closed port = %q, want %q", got, want)
 	}
 }
+
+// Otherwise a benchmark's clients would connect during each failover, and their handshakes would
+// count towards its length.
+func TestSpreadKeepsAllConnectionsInUse(t *testing.T) {
+	t.Parallel()
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RemoteAddr) }))
+	defer srv.Close()
+	c := Client{Addr: srv.Listener.Addr().String(), Timeout: time.Minute, Spread: 3}
+	defer c.Close()
+
+	uses := map[string]int{}
+	for range 3 * c.Spread {
+		resp, err := c.Do(http.MethodGet, "/", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		uses[string(resp.Body)]++
+	}
+
+	for addr, n := range uses {
+		if n != 3 {
+			t.Errorf("the connection from %s carried %d of 9 requests, want 3", addr, n)
+		}
+	}
+}
