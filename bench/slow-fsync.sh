@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares the Go clients' puts with a delay added to each fsync of dengine's and etcd's logs.
-# It replaces the results in the slow-fsync directory of bench/results.
+# With a delay of 5 ms, it adds its rounds to the slow-fsync directory of bench/results.
 #
 #   bench/slow-fsync.sh MILLISECONDS [flags for bench/compare, such as --runs 3]
 #
@@ -12,7 +12,6 @@ if [[ ! ${1-} =~ ^[1-9][0-9]*$ ]]; then
 	echo "usage: $0 MILLISECONDS [flags for bench/compare]" >&2
 	exit 2
 fi
-invocation="bench/slow-fsync.sh $*"
 delay=$1
 shift
 
@@ -29,15 +28,13 @@ if [[ $(grep -c 'for ts :=' "$dir/syscall.go") != 2 ]]; then
 fi
 printf '{"Replace":{"%s":"%s"}}' "$original" "$dir/syscall.go" >"$dir/overlay.json"
 
+go build -o "$dir/redraw" ./bench/redraw
+
 # The benchmark builds dengine's programs itself, so it needs the overlay in its environment.
 GOFLAGS="$(go env GOFLAGS) -overlay=$dir/overlay.json"
 export GOFLAGS
 go -C bench/compare build -o "$dir/compare" .
-"$dir/compare" --only client-put --out "$dir" "$@"
-
-# The benchmark knows nothing of the delay, so it labels its results with a plain "make bench".
-results=bench/results/slow-fsync
-mkdir -p "$results"
-sed "s|make bench [^\"]*|$invocation|" "$dir/clients.some.json" >"$results/clients.json"
-"$dir/compare" --redraw --out "$results"
-echo "Stored the results in $results."
+results=
+[[ $delay != 5 ]] || results=bench/results/slow-fsync
+"$dir/compare" --only client-put --out "$results" "$@"
+"$dir/redraw"

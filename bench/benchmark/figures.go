@@ -1,6 +1,7 @@
 package benchmark
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -13,6 +14,7 @@ import (
 // any revision but the first one seen get a footnote mark. The zero value is ready to use.
 type Sheet struct {
 	HideRanges bool
+	Precise    bool   // show two decimals for figures without a unit, as the targets have
 	Counted    string // what was repeated; defaults to "rounds"
 
 	sources []source
@@ -32,15 +34,19 @@ func (s *Sheet) Median(f Figure, unit string) string {
 
 	format := "%.1f"
 	switch {
+	case unit == "" && s.Precise:
+		format = "%.2f"
 	case unit == "/s":
 		format, unit = "%.0f", ""
-	case unit == "ms" && f.Median >= 1000:
+	case unit == "ms" && cmp.Or(f.Median, f.Lowest) >= 1000:
 		f.Median, f.Lowest, f.Highest, unit = f.Median/1000, f.Lowest/1000, f.Highest/1000, "s"
 	}
 
 	text := strings.TrimSpace(fmt.Sprintf(format+" %s", f.Median, unit))
 	switch {
 	case s.HideRanges || f.Lowest == f.Highest:
+	case f.Median == 0 && f.Lowest > 0: // a Series.Summary can lack the median, or the lowest value
+		text = fmt.Sprintf(format+"–"+format+" %s", f.Lowest, f.Highest, unit)
 	case f.Lowest == 0:
 		text += fmt.Sprintf(" (up to "+format+")", f.Highest)
 	default:
@@ -77,11 +83,6 @@ func mark(i int) string { return strings.Repeat("†", i) }
 
 // Caption returns a sentence for each revision that the figures so far come from.
 func (s *Sheet) Caption() string {
-	counted := s.Counted
-	if counted == "" {
-		counted = "rounds"
-	}
-
 	var sentences []string
 	for i, src := range s.sources {
 		count := fmt.Sprint(slices.Min(src.counts))
@@ -89,27 +90,19 @@ func (s *Sheet) Caption() string {
 			count += fmt.Sprint(" to ", most)
 		}
 		sentences = append(sentences, strings.TrimSpace(fmt.Sprintf("%s Revision %s, %s, %d cores (%s), %s: %s.",
-			mark(i), src.Commit, src.Date, src.Cores, src.CPU, counted, count)))
+			mark(i), src.Commit, src.Date, src.Cores, src.CPU, cmp.Or(s.Counted, "rounds"), count)))
 	}
 	return strings.Join(sentences, " ")
 }
 
+const notMeasured = "Not measured.\n"
+
 // Table returns a Markdown table, followed by its caption.
 func (s *Sheet) Table(header []string, rows [][]string) string {
 	if len(s.sources) == 0 {
-		return "Not measured.\n"
+		return notMeasured
 	}
 	return stats.Table(header, rows) + "\n" + s.Caption() + "\n"
-}
-
-// EventTable returns a table of Pause and Failed, with a row for each workload and system.
-func (r Results) EventTable() string {
-	s := Sheet{Counted: "events"}
-	var rows [][]string
-	for _, k := range r.Keys() {
-		rows = append(rows, []string{k.Workload, k.System, s.Median(r.Figure(k, Pause), "ms"), s.Mean(r.Figure(k, Failed))})
-	}
-	return s.Table([]string{"event", "through", "pause", "failed per event"}, rows)
 }
 
 var tableMarkers = regexp.MustCompile(`(?s)<!-- make redraw: (\S+) -->\n.*?<!-- end -->`)

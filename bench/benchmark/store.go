@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/dengine/dengine/test/harness"
 	"github.com/dengine/dengine/test/stats"
@@ -69,7 +71,7 @@ func (r Results) Keys() (keys []Key) {
 		}
 	}
 	slices.SortFunc(keys, func(a, b Key) int {
-		return cmp.Or(cmp.Compare(a.Workload, b.Workload), cmp.Compare(a.System, b.System),
+		return cmp.Or(cmp.Compare(a.Workload, b.Workload), cmp.Compare(strings.ToLower(a.System), strings.ToLower(b.System)),
 			cmp.Compare(a.Endpoint, b.Endpoint), a.Connections-b.Connections)
 	})
 	return slices.Compact(keys)
@@ -100,6 +102,15 @@ func (r Results) Figure(k Key, m Metric) Figure {
 	return Figure{}
 }
 
+// Summarize returns the results of rounds that are not stored.
+func Summarize(rounds ...*Round) Results {
+	rev := new(Revision)
+	for _, round := range rounds {
+		rev.add(round)
+	}
+	return Results{rev}
+}
+
 func (rev *Revision) find(k Key) *Series {
 	if i := slices.IndexFunc(rev.Series, func(s *Series) bool { return s.Key == k }); i >= 0 {
 		return rev.Series[i]
@@ -116,7 +127,7 @@ func (rev *Revision) add(round *Round) {
 		}
 		s.Count++
 		for m, v := range rec.values {
-			s.Values[m] = append(s.Values[m], round3(v))
+			s.Values[m] = append(s.Values[m], math.Round(1000*v)/1000) // further digits are just noise
 		}
 	}
 }

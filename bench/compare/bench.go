@@ -12,9 +12,10 @@ import (
 
 // A bench runs a suite's measurements and collects the results.
 type bench struct {
-	window   benchmark.Window
-	round    int // starts at 1
-	recorder benchmark.Recorder
+	window  benchmark.Window
+	targets []benchmark.Target
+	run     *benchmark.Run
+	round   *benchmark.Round // the one being measured
 
 	failures []string // errors from the current group's measurements
 }
@@ -48,14 +49,24 @@ type variant struct {
 	load    func(n int) measurement
 }
 
-// measureEach measures each variant in turn with n requests in flight. The order is rotated every
-// round.
+// interleave gives each system a turn, and returns the round for bench.add.
+func interleave[S any](b *bench, systems []S, turn func(S)) *benchmark.Round {
+	return benchmark.Interleave(systems, func(s S, round *benchmark.Round) {
+		b.round = round
+		turn(s)
+	})
+}
+
+// add evaluates the targets for a finished round, and stores it.
+func (b *bench) add(round *benchmark.Round) {
+	round.Evaluate(b.targets)
+	b.run.Add(round)
+}
+
+// measureEach measures one round of the variants, with n requests in flight.
 func (b *bench) measureEach(t harness.T, n int, variants ...variant) {
 	t.Helper()
-	for i := range variants {
-		v := variants[(b.round+i)%len(variants)]
-		b.measure(t, v.cluster, v.load(n))
-	}
+	b.add(interleave(b, variants, func(v variant) { b.measure(t, v.cluster, v.load(n)) }))
 }
 
 func (b *bench) measure(t harness.T, c cluster, m measurement) {
@@ -70,7 +81,7 @@ func (b *bench) measure(t harness.T, c cluster, m measurement) {
 }
 
 func (b *bench) record(t harness.T, k benchmark.Key, s benchmark.Sample) {
-	b.recorder.Record(b.round, k, s)
+	b.round.Record(k, s.Values())
 	t.Logf("%v: %v", k, s)
 }
 

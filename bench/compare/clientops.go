@@ -32,15 +32,22 @@ type clientOp struct {
 	invalid func(context.Context, *client.Client) error // passes a bad argument; nil to skip the variants with failing calls
 	isLarge bool                                        // it uses largeValue, and is measured with one goroutine only
 
-	// Targets for the ratios to etcd with concurrent callers. Zero means that there is none.
-	minShared, maxSharedP99, minSeparate float64
+	// Targets for the ratios to etcd. Zero means that there is none.
+	minShared                 map[int]float64 // by the number of callers
+	maxSharedP99, minSeparate float64
 }
 
 var clientOps = []clientOp{
-	{name: "get", dengine: dengineGet, etcd: etcdGet, invalid: invalidGet, minShared: 3, maxSharedP99: 1, minSeparate: 1.3},
-	{name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut, minShared: 2.5, maxSharedP99: 1},
+	{
+		name: "get", dengine: dengineGet, etcd: etcdGet, invalid: invalidGet,
+		minShared: map[int]float64{1: 1.3, 64: 4, 256: 6}, maxSharedP99: 1, minSeparate: 1.3,
+	},
+	{
+		name: "put", dengine: denginePut, etcd: etcdPut, invalid: invalidPut,
+		minShared: map[int]float64{1: 1.1, 64: 3, 256: 4}, maxSharedP99: 1,
+	},
 	{name: "compare-and-swap", dengine: dengineSwap, etcd: etcdSwap},
-	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: 1},
+	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: map[int]float64{1: 0.85, 64: 1, 256: 1}},
 	{name: "get-1MB", dengine: dengineLarge(false), etcd: etcdLarge(false), isLarge: true},
 	{name: "put-1MB", dengine: dengineLarge(true), etcd: etcdLarge(true), isLarge: true},
 }

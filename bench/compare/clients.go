@@ -13,6 +13,10 @@ import (
 // goroutineCounts are the numbers of concurrent callers to measure.
 var goroutineCounts = []int{1, 64, 256}
 
+// allSetupsAt is the number of callers at which every setup is measured. To save time, the other
+// numbers only cover shared clients, which are etcd's fastest setup.
+const allSetupsAt = 64
+
 // Names of the client setups in the results.
 const (
 	ourShared    = "dengine, one shared client"
@@ -30,8 +34,7 @@ const (
 // dengine.
 func clientSuite() suite {
 	s := suite{
-		name: "clients", seconds: 3, targets: clientTargets,
-		versions: etcdVersion, tables: benchmark.Result.Tables,
+		name: "clients", seconds: 1, targets: clientTargets, versions: etcdVersion,
 	}
 	for _, op := range clientOps {
 		s.groups = append(s.groups, group{"client-" + op.name, op.measure})
@@ -58,11 +61,10 @@ func (op clientOp) targets(n int) []benchmark.Target {
 		}
 	}
 
-	throughput := ratio("one shared client / etcd", ourShared, etcdFastest, 0)
+	throughput := ratio("one shared client / etcd", ourShared, etcdFastest, op.minShared[n])
 	latency := ratio("p99 of one shared client / etcd", ourShared, etcdFastest, 0)
 	latency.Metric = benchmark.P99
 	if n > 1 {
-		throughput.AtLeast = op.minShared
 		latency.AtMost = op.maxSharedP99
 	}
 
@@ -105,28 +107,32 @@ func (op clientOp) measure(b *bench, t harness.T) {
 		}
 
 		variants := []variant{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
-		if n > 1 && op.invalid != nil {
-			variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
-		}
 		if n > 1 {
-			variants = append(variants, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n), theirs(etcdPooled, etcdClients))
+			variants = append(variants, theirs(etcdPooled, etcdClients))
 		}
-		b.measureEach(t, n, variants...)
-		op.recordFastestEtcd(b, n)
+		if n == allSetupsAt {
+			variants = append(variants, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n))
+			if op.invalid != nil {
+				variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
+			}
+		}
+
+		round := interleave(b, variants, func(v variant) { b.measure(t, v.cluster, v.load(n)) })
+		op.recordFastestEtcd(round, n)
+		b.add(round)
 	}
 }
 
-// recordFastestEtcd records the current round's fastest etcd setup as the baseline for our
-// shared client.
-func (op clientOp) recordFastestEtcd(b *bench, goroutines int) {
-	var fastest benchmark.Sample
+// recordFastestEtcd records the round's fastest etcd setup as the baseline for our shared client.
+func (op clientOp) recordFastestEtcd(round *benchmark.Round, goroutines int) {
+	var fastest benchmark.Values
 	for _, setup := range []string{etcdShared, etcdPooled, etcdSeparate} {
-		if s, ok := b.recorder.Find(b.round, op.key(setup, goroutines)); ok && s.PerSecond > fastest.PerSecond {
-			fastest = s
+		if v := round.Find(op.key(setup, goroutines)); v[benchmark.PerSecond] > fastest[benchmark.PerSecond] {
+			fastest = v
 		}
 	}
-	if fastest.PerSecond > 0 {
-		b.recorder.Record(b.round, op.key(etcdFastest, goroutines), fastest)
+	if fastest != nil {
+		round.Record(op.key(etcdFastest, goroutines), fastest)
 	}
 }
 

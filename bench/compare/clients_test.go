@@ -9,17 +9,15 @@ import (
 func TestOurClientIsComparedWithFastestEtcdSetup(t *testing.T) {
 	t.Parallel()
 	op := clientOps[0]
-	b := &bench{round: 1}
+	round := new(benchmark.Round)
 	for setup, rate := range map[string]float64{ourShared: 1000, etcdShared: 100, etcdPooled: 500, etcdSeparate: 200} {
-		b.recorder.Record(b.round, op.key(setup, 64), benchmark.Sample{PerSecond: rate})
+		round.Record(op.key(setup, 64), benchmark.Values{benchmark.PerSecond: rate})
 	}
-	op.recordFastestEtcd(b, 64)
+	op.recordFastestEtcd(round, 64)
+	round.Evaluate(clientTargets())
 
-	verdict := b.recorder.Evaluate(clientTargets())[0]
-	if verdict.Median != 2 {
-		t.Errorf("our throughput relative to the fastest etcd setup = %v, want 2", verdict.Median)
-	}
-	if verdict.Met {
-		t.Error("twice etcd's throughput met the performance goal, want the goal to require more")
+	const want = "get, one shared client / etcd, 64 clients: 2.00, want at least 4"
+	if got := benchmark.Summarize(round).Missed(clientTargets()); len(got) != 1 || got[0] != want {
+		t.Errorf("missed targets = %q, want %q", got, want)
 	}
 }

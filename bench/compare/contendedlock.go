@@ -54,10 +54,7 @@ func measureContendedLock(b *bench, t harness.T) {
 		c.measure(b, t, e, m, func() float64 { return 0 })
 	}
 
-	runs := []func(){ours, theirs}
-	for i := range runs {
-		runs[(b.round+i)%len(runs)]()
-	}
+	b.add(interleave(b, []func(){ours, theirs}, func(turn func()) { turn() }))
 }
 
 // A contest records how clients share a lock.

@@ -6,17 +6,16 @@
 package main
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -41,7 +40,6 @@ type options struct {
 	runs          int
 	only          string
 	enforceLimits bool
-	redraw        bool
 	outDir        string
 	keys          string
 }
@@ -52,20 +50,18 @@ const maxSeconds = int(harness.WaitTimeout / time.Second / 2)
 
 func parseFlags(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("compare", flag.ContinueOnError)
-	f.IntVar(&o.seconds, "seconds", 0,
-		"length of each measurement; 0: 5 for reads and for many keys, 3 for writes and clients, 2 for proxies")
-	f.IntVar(&o.runs, "runs", 5, "number of rounds; each round measures everything once, and the results are medians")
+	f.IntVar(&o.seconds, "seconds", 0, "length of each measurement, instead of its default; the results are then not stored")
+	f.IntVar(&o.runs, "runs", 3, "number of rounds; each round measures everything once")
 	f.StringVar(&o.only, "only", "", "what to measure, separated by commas; empty: everything")
 	f.BoolVar(&o.enforceLimits, "limits", false, "exit with an error if a target is missed")
-	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
-	f.StringVar(&o.outDir, "out", filepath.Join("bench", "results"), "directory for the results")
+	f.StringVar(&o.outDir, "out", filepath.Join("bench", "results"), "directory for the results; empty: store nothing")
 	f.StringVar(&o.keys, "keys", defaultKeyCounts, "numbers of keys for the part scale, separated by commas")
 	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
 
-	if o.redraw && o.only != "" {
-		return o, errors.New("--redraw writes all tables: leave --only out")
+	if o.seconds != 0 {
+		o.outDir = ""
 	}
 	if o.seconds < 0 || o.seconds > maxSeconds || o.runs < 1 {
 		return o, fmt.Errorf("--seconds %d, --runs %d: must be from 0 to %d, and at least 1", o.seconds, o.runs, maxSeconds)
@@ -96,44 +92,14 @@ func run(args []string, stdout, stderr io.Writer) int {
 
 // measureAll runs each suite in turn, continuing even if one fails.
 func measureAll(p *harness.Program, o options, chosen []suite, stdout io.Writer) error {
-	var errs []error
+	var problems []string
 	for _, s := range chosen {
-		if !o.redraw {
-			result := s.measure(p, o)
-			errs = append(errs, s.report(o, result, stdout), checkResult(o, result))
-		}
-		if !s.partial {
-			errs = append(errs, s.redraw(o))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// checkResult returns an error if a measurement failed or, with --limits, if a target was missed.
-func checkResult(o options, r benchmark.Result) error {
-	problems := r.Problems
-	if o.enforceLimits {
-		problems = append(problems, r.MissedTargets()...)
+		results, failures := s.measure(p, o)
+		problems = slices.Concat(problems, failures, s.report(o, results, stdout))
 	}
 
 	if len(problems) > 0 {
 		return fmt.Errorf("not measured, or over a limit:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
-}
-
-// command returns the make command that reproduces this run.
-func (o options) command() string {
-	out := "make bench"
-	if o.seconds > 0 {
-		out += fmt.Sprintf(" SECONDS=%d", o.seconds)
-	}
-	out += fmt.Sprintf(" RUNS=%d", o.runs)
-	if o.only != "" {
-		out += " ONLY=" + o.only
-	}
-	if o.keys != "" && o.keys != defaultKeyCounts {
-		out += " KEYS=" + o.keys
-	}
-	return out
 }

@@ -41,11 +41,10 @@ func TestKeyAndValueSizesMatchDocs(t *testing.T) {
 func TestInvalidFlagsAreRejected(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"--only nonsense":       `unknown name "nonsense": want one of reads, levels, writes`,
-		"--runs 0":              "--runs 0",
-		"--seconds 31":          "--seconds 31",
-		"--redraw --only reads": "leave --only out",
-		"extra":                 `"extra"`,
+		"--only nonsense": `unknown name "nonsense": want one of reads, levels, writes`,
+		"--runs 0":        "--runs 0",
+		"--seconds 31":    "--seconds 31",
+		"extra":           `"extra"`,
 	} {
 		var stderr strings.Builder
 		if code := run(strings.Fields(args), io.Discard, &stderr); code != 2 {

@@ -94,7 +94,7 @@ func (w workload) stream(addr string, connections int) benchmark.Stream {
 
 // proxySuite compares the balancer with other proxies.
 func proxySuite() suite {
-	s := suite{name: "proxy", seconds: 2, targets: proxyTargets, versions: proxyVersions, tables: proxyTables, chart: proxyChart}
+	s := suite{name: "proxy", seconds: 1, targets: proxyTargets, versions: proxyVersions}
 	for _, w := range workloads() {
 		s.groups = append(s.groups, group{w.group, func(b *bench, t harness.T) { compareProxies(b, t, w) }})
 	}
@@ -119,12 +119,12 @@ func proxyVersions() (versions map[string]string, missing []string) {
 // the load generator and the machine.
 const noProxy = "no proxy"
 
-// defaultConnections is the connection count at which every proxy is measured. To keep the suite
-// under 15 minutes, the other counts only cover dengine-lb and HAProxy.
+// defaultConnections is the connection count at which every proxy is measured. To save time,
+// the other counts only cover dengine-lb and HAProxy.
 const defaultConnections = 64
 
 // compareProxies measures w through every installed proxy. The proxies run back to back for each
-// connection count, and their order is rotated every round.
+// connection count.
 func compareProxies(b *bench, t harness.T, w workload) {
 	t.Helper()
 	s, servers := w.start(t)
@@ -143,15 +143,13 @@ func compareProxies(b *bench, t harness.T, w workload) {
 	}
 
 	for _, n := range w.connections() {
-		order := rotated(all, b.round)
+		order := slices.Clone(all)
 		if n != defaultConnections {
 			order = slices.DeleteFunc(order, func(r runningProxy) bool { return r.name != dengineLB && r.name != haproxy })
 		} else if !w.tls {
 			order = append(order, direct)
 		}
-		for _, r := range order {
-			b.measureProxy(t, r, servers, w, n)
-		}
+		b.add(interleave(b, order, func(r runningProxy) { b.measureProxy(t, r, servers, w, n) }))
 	}
 }
 
@@ -173,15 +171,6 @@ func (w workload) probe(addr string) error {
 		}
 	}
 	return nil
-}
-
-// rotated returns the proxies in the order to use for the given round.
-func rotated(all []runningProxy, round int) []runningProxy {
-	if len(all) == 0 {
-		return nil
-	}
-	k := round % len(all)
-	return slices.Concat(all[k:], all[:k])
 }
 
 // open opens n connections to a proxy.
@@ -292,39 +281,4 @@ func proxyTargets() (out []benchmark.Target) {
 		}
 	}
 	return out
-}
-
-// proxyTables renders the throughput ratios, followed by each proxy's results at
-// defaultConnections.
-func proxyTables(r benchmark.Result) string {
-	var ratios []benchmark.Verdict
-	for _, competitor := range competitors() {
-		for _, w := range workloads() {
-			name := w.ratio(competitor, benchmark.PerSecond, 0).Name
-			for _, v := range r.Ratios {
-				if v.Name == name {
-					v.Name = competitor.displayName + ", " + w.group
-					ratios = append(ratios, v)
-				}
-			}
-		}
-	}
-
-	var speeds, costs []benchmark.Cell
-	for _, w := range workloads() {
-		for _, p := range w.proxies() {
-			row := findRow(r, w.key(p.name, defaultConnections))
-			if row == nil {
-				continue
-			}
-			cost := fmt.Sprintf("%.0f (%.0f)", row.CPUMicros, row.RSS)
-			speeds = append(speeds, benchmark.Cell{Row: w.group, Column: p.name, Text: row.Speed()})
-			costs = append(costs, benchmark.Cell{Row: w.group, Column: p.name, Text: cost})
-		}
-	}
-
-	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy", ratios) +
-		fmt.Sprintf("\nWith %d clients:\n\n", defaultConnections) +
-		benchmark.PivotTable(benchmark.SpeedHeading, speeds) + "\n" +
-		benchmark.PivotTable("µs of CPU per request (MiB of memory)", costs)
 }

@@ -31,27 +31,6 @@ func TestProxyBenchmarkChecksEachPerformanceGoalOnce(t *testing.T) {
 	}
 }
 
-func TestProxiesAreMeasuredInRotatingOrder(t *testing.T) {
-	t.Parallel()
-	all := []runningProxy{{addr: "a"}, {addr: "b"}, {addr: "c"}}
-
-	var got []string
-	for round := 1; round <= 3; round++ {
-		order := ""
-		for _, r := range rotated(all, round) {
-			order += r.addr
-		}
-		got = append(got, order)
-	}
-
-	if fmt.Sprint(got) != "[bca cab abc]" {
-		t.Errorf("order of the proxies in three rounds = %v, want [bca cab abc]", got)
-	}
-	if got := rotated(nil, 1); len(got) != 0 {
-		t.Errorf("rotated(nil) = %v, want an empty slice", got)
-	}
-}
-
 func TestWorkloadsSendValidRequests(t *testing.T) {
 	t.Parallel()
 	for _, w := range workloads() {
@@ -97,33 +76,6 @@ func TestProxyConfigsIncludeBackendsAndLeader(t *testing.T) {
 			mark := map[string]string{haproxy: "use_backend leader", nginx: "upstream leader", caddy: "@write"}[p.name]
 			if routed := strings.Contains(text, mark); routed != (leader != "") {
 				t.Errorf("the %s config for leader %q contains the rule %q: got %t, want %t", p.name, leader, mark, routed, !routed)
-			}
-		}
-	}
-}
-
-func TestProxyReportOmitsWhatWasNotMeasured(t *testing.T) {
-	t.Parallel()
-	w := workloads()[0]
-	for perSecond, want := range map[float64]string{
-		69: "|0.69|",
-		71: "|0.71|",
-	} {
-		var rec benchmark.Recorder
-		sample := benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1}
-		rec.Record(1, w.key(haproxy, 64), sample)
-		sample.PerSecond, sample.CPUMicros, sample.RSS = perSecond, 18, 25
-		rec.Record(1, w.key(dengineLB, 64), sample)
-
-		out := proxyTables(benchmark.Result{Rows: rec.Rows(), Ratios: rec.Evaluate(proxyTargets())})
-		for _, want := range []string{want, fmt.Sprintf("|%.0f (2.0)|100 (2.0)|", perSecond), "|18 (25)|20 (15)|"} {
-			if !strings.Contains(out, want) {
-				t.Errorf("tables do not contain %q:\n%s", want, out)
-			}
-		}
-		for _, unwanted := range []string{"node-put", "Caddy", "16 clients"} {
-			if strings.Contains(out, unwanted) {
-				t.Errorf("tables mention %q, which was not measured:\n%s", unwanted, out)
 			}
 		}
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
-	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -21,9 +20,8 @@ const (
 // readSuite benchmarks reads against etcd.
 func readSuite() suite {
 	return suite{
-		name: "reads", intro: serverCapacityIntro, seconds: 5, groups: []group{{"levels", measureReads}}, targets: readTargets,
-		versions: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
-		tables:   benchmark.Result.Tables, chart: readChart,
+		name: "reads", seconds: 1, groups: []group{{"levels", measureReads}}, targets: readTargets,
+		versions: etcdVersion,
 	}
 }
 

@@ -36,13 +36,14 @@ var (
 func scaleSuite(sizes []int) suite {
 	var groups []group
 	for _, n := range sizes {
-		groups = append(groups, group{"keys", func(b *bench, t harness.T) { measureKeys(b, t, n) }})
+		groups = append(groups, group{"keys", func(b *bench, t harness.T) {
+			b.add(interleave(b, []int{n}, func(n int) { measureKeys(b, t, n) }))
+		}})
 	}
 	return suite{
 		name: "scale", seconds: 5, groups: groups,
 		targets:  func() []benchmark.Target { return scaleTargets(sizes) },
 		versions: func() (map[string]string, []string) { return nil, nil },
-		tables:   func(r benchmark.Result) string { return benchmark.VerdictTable("figure", r.Ratios) },
 	}
 }
 

@@ -1,11 +1,9 @@
 package main
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
 	"io"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -13,28 +11,18 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/stats"
 )
 
-// A suite is a set of related benchmarks with its own results, tables and chart in bench/results.
+// A suite is a set of related benchmarks with its own file in bench/results.
 type suite struct {
-	name    string // also the base name of the result files
-	intro   string // Markdown that precedes the tables; may be empty
+	name    string // also the base name of the result file
 	seconds int    // default duration of each measurement
 	groups  []group
-	partial bool // only some groups were selected, so don't overwrite the full results
 	targets func() []benchmark.Target
 
 	// versions returns the versions of the competing systems and lists any that are not installed.
 	versions func() (versions map[string]string, missing []string)
-	tables   func(benchmark.Result) string          // renders the results as Markdown
-	chart    func(benchmark.Result) benchmark.Chart // nil if the suite has no chart
 }
-
-// serverCapacityIntro introduces the suites that compare our load generator with etcd's full
-// client.
-const serverCapacityIntro = "**Server capacity.** dengine is driven by a minimal load generator and etcd by its Go client. " +
-	"For what a Go program gets, see [the client comparison](clients.md).\n\n"
 
 // A group is a set of measurements that run against the same servers. Fresh servers are started for
 // each round.
@@ -72,7 +60,6 @@ func selectSuites(list string, all []suite) ([]suite, error) {
 	var out []suite
 	for i, s := range all {
 		if !slices.Contains(wanted, unit{s.name, i}) {
-			s.partial = true
 			s.groups = slices.DeleteFunc(slices.Clone(s.groups), func(g group) bool {
 				return !slices.Contains(wanted, unit{g.name, i})
 			})
@@ -84,35 +71,27 @@ func selectSuites(list string, all []suite) ([]suite, error) {
 	return out, nil
 }
 
-// measure runs each of the suite's groups once per round.
-func (s suite) measure(p *harness.Program, o options) benchmark.Result {
-	seconds := o.seconds
-	if seconds == 0 {
-		seconds = s.seconds
-	}
-
-	result := benchmark.Result{
-		Date: time.Now().UTC().Truncate(time.Second), Command: o.command(), Machine: benchmark.CurrentMachine(), Seconds: seconds,
-	}
-	result.Versions, result.Missing = s.versions()
-	for _, name := range result.Missing {
+// measure runs each of the suite's groups once per round. It returns a line for each failed measurement.
+func (s suite) measure(p *harness.Program, o options) (_ benchmark.Results, problems []string) {
+	b := &bench{run: benchmark.NewRun(p, o.outDir, s.name), targets: s.targets()}
+	var missing []string
+	b.run.Versions, missing = s.versions()
+	for _, name := range missing {
 		p.Logf("*** NOT MEASURED: %s", name)
 	}
 
-	b := &bench{window: benchmark.Window{WarmUp: time.Second, Duration: time.Duration(seconds) * time.Second}}
-	for b.round = 1; b.round <= o.runs; b.round++ {
+	b.window = benchmark.Window{WarmUp: time.Second / 2, Duration: time.Duration(cmp.Or(o.seconds, s.seconds)) * time.Second}
+	for round := range o.runs {
 		for _, g := range s.groups {
-			name := fmt.Sprintf("round %d of %d, %s", b.round, o.runs, g.name)
+			name := fmt.Sprintf("round %d of %d, %s", round+1, o.runs, g.name)
 			b.failures = nil
 			problem := p.Run(name, func(p *harness.Program) { g.run(b, p) })
 			for _, line := range summarizeFailures(problem, b.failures) {
-				result.Problems = append(result.Problems, name+": "+line)
+				problems = append(problems, name+": "+line)
 			}
 		}
 	}
-
-	result.Rows, result.Ratios = b.recorder.Rows(), b.recorder.Evaluate(s.targets())
-	return result
+	return b.run.Results(), problems
 }
 
 // summarizeFailures returns one line per failed measurement, plus one for the error that aborted
@@ -129,51 +108,14 @@ func summarizeFailures(problem string, failures []string) (out []string) {
 	return out
 }
 
-// page renders r as a Markdown page.
-func (s suite) page(r benchmark.Result) string {
-	return "# make bench: " + s.name + "\n\n" + s.intro + r.Provenance() + "\n" + s.tables(r)
-}
-
-// generate renders the page and chart for r.
-func (s suite) generate(r benchmark.Result) benchmark.Files {
-	files := benchmark.Files{s.name + ".md": s.page(r)}
-	if s.chart != nil {
-		chart := s.chart(r)
-		chart.Notes = []string{r.Machine.Caption(r.Date.Format(time.DateOnly))}
-		files[s.name+".svg"] = chart.SVG()
-	}
-	return files
-}
-
-// file returns the path of the result file. Partial results are stored separately.
-func (s suite) file(o options) string {
-	if s.partial {
-		return filepath.Join(o.outDir, s.name+".some.json")
-	}
-	return filepath.Join(o.outDir, s.name+".json")
-}
-
-// report saves a result, and prints it along with any missed targets.
-func (s suite) report(o options, r benchmark.Result, stdout io.Writer) error {
-	file := s.file(o)
-	if err := stats.Save(file, r); err != nil {
-		return err
-	}
-	fmt.Fprintf(stdout, "%s\nAll figures: %s\n", s.page(r), file)
-	for _, line := range r.MissedTargets() {
+// report prints the results and any missed targets. With --limits, it also returns those.
+func (s suite) report(o options, r benchmark.Results, stdout io.Writer) (missed []string) {
+	fmt.Fprintf(stdout, "# %s\n\n%s\n", s.name, r.LoadTables())
+	for _, line := range r.Missed(s.targets()) {
 		fmt.Fprintln(stdout, "Missed target:", line)
+		if o.enforceLimits {
+			missed = append(missed, line)
+		}
 	}
-	return nil
-}
-
-// redraw regenerates the page and chart from the stored results, if there are any.
-func (s suite) redraw(o options) error {
-	r, err := benchmark.ReadResult(s.file(o))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	return s.generate(r).Write(o.outDir)
+	return missed
 }

@@ -1,11 +1,9 @@
 package main
 
 import (
-	"path/filepath"
+	"io"
 	"strings"
 	"testing"
-
-	"github.com/dengine/dengine/bench/benchmark"
 )
 
 func TestBenchmarksCanBeSelectedBySuiteOrGroup(t *testing.T) {
@@ -18,9 +16,9 @@ func TestBenchmarksCanBeSelectedBySuiteOrGroup(t *testing.T) {
 	for list, want := range map[string]string{
 		"":         "a: a1 a2; b: b1 b2",
 		"b":        "b: b1 b2",
-		"b2":       "b, partial: b2",
-		"a2,b":     "a, partial: a2; b: b1 b2",
-		"b1,a1,a2": "a, partial: a1 a2; b, partial: b1",
+		"b2":       "b: b2",
+		"a2,b":     "a: a2; b: b1 b2",
+		"b1,a1,a2": "a: a1 a2; b: b1",
 		"b,b1":     "b: b1 b2",
 	} {
 		chosen, err := selectSuites(list, all)
@@ -30,11 +28,7 @@ func TestBenchmarksCanBeSelectedBySuiteOrGroup(t *testing.T) {
 
 		var got []string
 		for _, s := range chosen {
-			line := s.name
-			if s.partial {
-				line += ", partial"
-			}
-			line += ":"
+			line := s.name + ":"
 			for _, g := range s.groups {
 				line += " " + g.name
 			}
@@ -73,43 +67,6 @@ func TestSuiteAndGroupNamesAreUnique(t *testing.T) {
 	}
 }
 
-// The checked-in tables and charts must match the stored results.
-func TestGeneratedFilesAreUpToDate(t *testing.T) {
-	t.Parallel()
-	check := func(s suite, dir string) {
-		r, err := benchmark.ReadResult(s.file(options{outDir: dir}))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := s.generate(r).Check(dir); err != nil {
-			t.Error(err)
-		}
-	}
-
-	for _, s := range suites([]int{1000}) {
-		check(s, "../results")
-	}
-	check(clientSuite(), "../results/slow-fsync")
-}
-
-// A partial run must not overwrite the results shown in bench/README.md.
-func TestPartialRunDoesNotOverwriteFullResults(t *testing.T) {
-	t.Parallel()
-	o := options{outDir: "results"}
-	for _, s := range suites([]int{1000}) {
-		partial := s
-		partial.partial = true
-
-		want := filepath.Join("results", s.name+".json")
-		if got := s.file(o); got != want {
-			t.Errorf("result file for a full run = %q, want %q", got, want)
-		}
-		if partial.file(o) == want {
-			t.Errorf("a partial run would overwrite %s", want)
-		}
-	}
-}
-
 // The summary lists every failed measurement and the error that aborted the group, without
 // duplicates.
 func TestSummaryListsEachFailureOnce(t *testing.T) {
@@ -131,14 +88,15 @@ func TestSummaryListsEachFailureOnce(t *testing.T) {
 	}
 }
 
-func TestReportedCommandLineIncludesChosenOptions(t *testing.T) {
+func TestRoundsOfAnotherLengthAreNotStored(t *testing.T) {
 	t.Parallel()
-	for want, o := range map[string]options{
-		"make bench RUNS=5":                      {runs: 5},
-		"make bench SECONDS=1 RUNS=2 ONLY=proxy": {seconds: 1, runs: 2, only: "proxy"},
-	} {
-		if got := o.command(); got != want {
-			t.Errorf("reported command line = %q, want %q", got, want)
+	for args, want := range map[string]bool{"--runs 1 --only client-put": true, "--seconds 2": false} {
+		o, err := parseFlags(strings.Fields(args), io.Discard)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := o.outDir != ""; got != want {
+			t.Errorf("%s: results are stored: got %t, want %t", args, got, want)
 		}
 	}
 }

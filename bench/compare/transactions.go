@@ -7,7 +7,6 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
-	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -26,9 +25,8 @@ var (
 // transactionSuite compares transactions and routes with plain PUTs and with etcd's transactions.
 func transactionSuite() suite {
 	return suite{
-		name: "transactions", intro: serverCapacityIntro, seconds: 3, groups: []group{{"txns", measureTransactions}},
-		targets: transactionTargets, tables: benchmark.Result.Tables,
-		versions: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
+		name: "transactions", seconds: 2, groups: []group{{"txns", measureTransactions}},
+		targets: transactionTargets, versions: etcdVersion,
 	}
 }
 

@@ -12,8 +12,8 @@ var writerCounts = [...]int{1, 16, 64, 256, 1000}
 // writeSuite benchmarks durable writes against etcd.
 func writeSuite() suite {
 	return suite{
-		name: "writes", intro: serverCapacityIntro, seconds: 3, groups: []group{{"durable", measureWrites}}, targets: writeTargets,
-		versions: etcdVersion, tables: benchmark.Result.Tables, chart: writeChart,
+		name: "writes", seconds: 2, groups: []group{{"durable", measureWrites}}, targets: writeTargets,
+		versions: etcdVersion,
 	}
 }
 

@@ -10,23 +10,19 @@ import (
 func TestWriteBenchmarkHighlightsMissedGoals(t *testing.T) {
 	t.Parallel()
 	const line = "Missed target: writes, dengine / etcd, 256 clients: 2.10, want at least 2.2\n"
-	for perSecond, want := range map[float64]string{220: "", 210: line} {
-		var rec benchmark.Recorder
-		rec.Record(1, writeKey("etcd", atLeader, 256), benchmark.Sample{PerSecond: 100, LoadCores: 1, ServerCores: 1})
-		rec.Record(1, writeKey("dengine", atLeader, 256), benchmark.Sample{PerSecond: perSecond, LoadCores: 1})
+	for perSecond, want := range map[float64]bool{220: false, 210: true} {
+		round := new(benchmark.Round)
+		round.Record(writeKey("etcd", atLeader, 256), benchmark.Values{benchmark.PerSecond: 100})
+		round.Record(writeKey("dengine", atLeader, 256), benchmark.Values{benchmark.PerSecond: perSecond})
+		round.Evaluate(writeTargets())
 
-		result := benchmark.Result{Rows: rec.Rows(), Ratios: rec.Evaluate(writeTargets())}
-		o := options{outDir: t.TempDir(), enforceLimits: true}
 		var out strings.Builder
-		if err := writeSuite().report(o, result, &out); err != nil {
-			t.Fatal(err)
+		missed := writeSuite().report(options{enforceLimits: true}, benchmark.Summarize(round), &out)
+		if got := strings.HasSuffix(out.String(), line); got != want {
+			t.Errorf("%v writes/s: output ends with the missed target: got %t, want %t", perSecond, got, want)
 		}
-
-		if _, got, _ := strings.Cut(out.String(), "writes.json\n"); got != want {
-			t.Errorf("%v writes/s: output after the tables = %q, want %q", perSecond, got, want)
-		}
-		if err, wantErr := checkResult(o, result), want != ""; (err != nil) != wantErr {
-			t.Errorf("%v writes/s: --limits returned %v, want an error: %t", perSecond, err, wantErr)
+		if got := missed != nil; got != want {
+			t.Errorf("%v writes/s: --limits fails: got %t, want %t", perSecond, got, want)
 		}
 	}
 }

@@ -1,49 +1,28 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
-	"github.com/dengine/dengine/test/cmdline"
+	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
 
-// attackStats summarises how an attack affected the well-behaved clients.
-type attackStats struct {
-	Requests  int     `json:"requests"`
-	Failed    int     `json:"failed"`
-	P99Before float64 `json:"p99_without_attack_ms"`
-	P99During float64 `json:"p99_ms"`
-	Exceeded  string  `json:"over,omitempty"` // the limit that dengine-lb exceeded, if any
-}
-
-func newAttackStats(a failover.AttackResult) attackStats {
-	s := attackStats{
-		Requests:  a.During.Requests,
-		Failed:    a.During.Errors,
-		P99Before: float64(a.Before.P99.Microseconds()) / 1000,
-		P99During: float64(a.During.P99.Microseconds()) / 1000,
-	}
-	if !a.Frontend.ThirdParty() { // the limits only apply to dengine
-		s.Exceeded = a.Exceeded()
-	}
-	return s
-}
+// maxSlowdown is the factor by which an attack may increase the other clients' p99 latency.
+const maxSlowdown = 3
 
 // planAttacks returns a function that measures the attacks and proxies selected by --fault and
 // --front.
 func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, error) {
-	attacks, err := cmdline.Choose(o.faults, failover.Attacks(), func(a failover.Attack) string { return a.Name })
+	attacks, err := choose(o.faults, "", failover.Attacks(), func(a failover.Attack) string { return a.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
 
 	proxies := slices.DeleteFunc(failover.Frontends(), func(f failover.Frontend) bool { return !f.IsProxy() })
-	frontends, err := cmdline.Choose(cmp.Or(o.frontends, "dengine,haproxy-best"), proxies, func(f failover.Frontend) string { return f.Name })
+	frontends, err := choose(o.frontends, "dengine,haproxy-best", proxies, frontendName)
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
@@ -51,47 +30,45 @@ func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, err
 	return func(p *harness.Program) error { return measureAttacks(p, o, attacks, frontends, stdout) }, nil
 }
 
-// measureAttacks runs the attacks against each proxy in turn and stores the results.
+// measureAttacks runs the rounds, stores them, and checks dengine's results.
 func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, frontends []failover.Frontend, stdout io.Writer) error {
-	stored, err := readResults[attackStats](o.outDir, hostileName)
-	if err != nil {
-		return err
-	}
+	run := benchmark.NewRun(p, o.outDir, "hostile")
+	frontends = slices.DeleteFunc(frontends, func(f failover.Frontend) bool { return !noteVersion(p, run, f) })
 
-	runOrigin := newOrigin(o)
-	var all []failover.AttackResult
 	var problems []string
+	for range o.runs {
+		for _, a := range attacks {
+			run.Add(benchmark.Interleave(frontends, func(f failover.Frontend, round *benchmark.Round) {
+				name := a.Name + " through " + f.Name
+				if problem := p.Run(name, func(p *harness.Program) { measureAttack(p, a, f, round) }); problem != "" {
+					problems = append(problems, name+": "+problem)
+				}
+			}))
+		}
+	}
+
+	results := run.Results()
+	fmt.Fprint(stdout, results.AttackTable())
 	for _, f := range frontends {
-		runOrigin.Version, err = f.Version(o.root)
-		if err != nil {
-			problems = append(problems, f.Description+": "+err.Error())
-			continue
-		}
-
-		var rows []failover.AttackResult
-		problem := p.Run(f.Name, func(p *harness.Program) {
-			rows = failover.MeasureAttacks(p, f, attacks, o.root)
-		})
-		if problem != "" {
-			problems = append(problems, f.Description+": "+problem)
-		}
-
-		for _, row := range rows {
-			summary := newAttackStats(row)
-			if summary.Exceeded != "" {
-				problems = append(problems, fmt.Sprintf("%s through %s: %s", row.Attack.Name, f.Description, summary.Exceeded))
-			}
-			rec := record[attackStats]{Fault: row.Attack.Name, Frontend: f.Name, Origin: runOrigin, Stats: summary}
-			if err := stored.store(rec); err != nil {
-				return err
+		for _, a := range attacks {
+			k := benchmark.Key{System: f.Name, Workload: a.Name}
+			if !f.ThirdParty() && results.Figure(k, benchmark.P99).Median > maxSlowdown*results.Figure(k, benchmark.CalmP99).Median {
+				problems = append(problems, fmt.Sprintf("%v: p99 is more than %d times as long as without the attack", k, maxSlowdown))
 			}
 		}
-		all = append(all, rows...)
 	}
+	return problemsError(problems)
+}
 
-	fmt.Fprintf(stdout, "%s\nStored in %s\n", failover.AttackTable(all), stored.file)
-	if len(problems) > 0 {
-		return fmt.Errorf("not as promised:\n  %s", strings.Join(problems, "\n  "))
+// measureAttack records one turn. It fails t if a request through dengine fails.
+func measureAttack(t harness.T, a failover.Attack, f failover.Frontend, round *benchmark.Round) {
+	before, during := failover.MeasureAttack(t, f, a, root)
+	t.Logf("p99 %v, and %v during the attack", before.P99, during.P99)
+	round.Record(benchmark.Key{System: f.Name, Workload: a.Name}, benchmark.Values{
+		benchmark.Requests: float64(during.Requests), benchmark.Failed: float64(during.Errors),
+		benchmark.CalmP99: 1000 * before.P99.Seconds(), benchmark.P99: 1000 * during.P99.Seconds(),
+	})
+	if during.Errors > 0 && !f.ThirdParty() {
+		t.Errorf("%d of %d requests failed: %v", during.Errors, during.Requests, during.Reasons)
 	}
-	return nil
 }

@@ -1,4 +1,4 @@
-package benchmark
+package main
 
 import (
 	"fmt"
@@ -7,21 +7,21 @@ import (
 	"strings"
 )
 
-// A Chart is a horizontal bar chart made up of panels, which are laid out in two columns.
-type Chart struct {
+// A chart is a horizontal bar chart made up of panels, which are laid out in two columns.
+type chart struct {
 	Title  string
-	Panels []Panel
+	Panels []panel
 	Notes  []string // footnotes giving the revision and date of the results
 }
 
-// A Panel is a group of bars that share a zero-based scale.
-type Panel struct {
+// A panel is a group of bars that share a zero-based scale.
+type panel struct {
 	Title string
-	Bars  []Bar
+	Bars  []bar
 }
 
-// A Bar is a single value in a Panel.
-type Bar struct {
+// A bar is a single value in a panel.
+type bar struct {
 	Label     string
 	Value     float64
 	Text      string // Value, formatted for display
@@ -43,8 +43,8 @@ const (
 )
 
 // SVG renders the chart, omitting empty panels.
-func (c Chart) SVG() string {
-	panels := slices.DeleteFunc(slices.Clone(c.Panels), func(p Panel) bool { return len(p.Bars) == 0 })
+func (c chart) SVG() string {
+	panels := slices.DeleteFunc(slices.Clone(c.Panels), func(p panel) bool { return len(p.Bars) == 0 })
 	var body strings.Builder
 	y := lineHeight
 	writeText(&body, 0, y, `font-size="16" font-weight="bold"`, c.Title)
@@ -70,28 +70,28 @@ func (c Chart) SVG() string {
 }
 
 // draw renders the panel with its title at (x, y).
-func (p Panel) draw(out *strings.Builder, x, y int) {
+func (p panel) draw(out *strings.Builder, x, y int) {
 	writeText(out, x, y, `font-weight="bold"`, p.Title)
 	highest := 0.0
-	for _, bar := range p.Bars {
-		highest = max(highest, bar.Value)
+	for _, b := range p.Bars {
+		highest = max(highest, b.Value)
 	}
 
-	for _, bar := range p.Bars {
+	for _, b := range p.Bars {
 		y += lineHeight
 		length := 0
-		if bar.Value > 0 {
-			length = max(int(barWidth*bar.Value/highest), 1)
+		if b.Value > 0 {
+			length = max(int(barWidth*b.Value/highest), 1)
 		}
 		colour := grey
-		if bar.Highlight {
+		if b.Highlight {
 			colour = blue
 		}
 
 		fill := fmt.Sprintf("fill=%q", colour)
-		writeText(out, x+labelWidth-8, y, fill+` text-anchor="end"`, bar.Label)
+		writeText(out, x+labelWidth-8, y, fill+` text-anchor="end"`, b.Label)
 		fmt.Fprintf(out, `<rect x="%d" y="%d" width="%d" height="14" %s/>`+"\n", x+labelWidth, y-12, length, fill)
-		writeText(out, x+labelWidth+length+6, y, fill, bar.Text)
+		writeText(out, x+labelWidth+length+6, y, fill, b.Text)
 	}
 }
 

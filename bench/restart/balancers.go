@@ -11,6 +11,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
+const dengineLB = "dengine-lb"
+
 // balancer is a running balancer in front of a cluster.
 type balancer struct {
 	name    string
@@ -21,7 +23,7 @@ type balancer struct {
 // dengineBalancer returns c's own balancer, which is upgraded using the two commands from the
 // manual.
 func dengineBalancer(c *harness.Cluster) balancer {
-	return balancer{name: "dengine-lb", addr: c.Frontend, upgrade: func() {
+	return balancer{name: dengineLB, addr: c.Frontend, upgrade: func() {
 		if out, err := c.LB.Command("--check"); err != nil {
 			c.T.Fatalf("dengine-lb --check: %v\n%s", err, out)
 		}

@@ -12,13 +12,12 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/stats"
 )
 
 // maxWait is the highest acceptable latency for a short request through dengine-lb.
@@ -34,6 +33,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 	return cmdline.Run("restart", stderr, func() (func(*harness.Program) error, error) {
 		f := flag.NewFlagSet("restart", flag.ContinueOnError)
 		upgrades := f.Int("upgrades", 20, "number of upgrades of each balancer")
+		out := f.String("out", "bench/results", "directory for the results; empty: store nothing")
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
@@ -49,41 +49,44 @@ func run(args []string, stdout, stderr io.Writer) int {
 			}
 			c.WaitReady()
 
-			results := []result{measure(p, dengineBalancer(c), *upgrades)}
+			run := benchmark.NewRun(p, *out, "restart")
+			balancers := []balancer{dengineBalancer(c)}
 			if haproxy, err := startHAProxy(c); err != nil {
 				p.Logf("*** NOT MEASURED: HAProxy: %v", err)
 			} else {
-				results = append(results, measure(p, haproxy, *upgrades))
+				balancers = append(balancers, haproxy)
+				run.Versions["haproxy"], _ = harness.Version("haproxy", "-v") // it has just started
 			}
-			return report(stdout, results)
+
+			for i := range *upgrades {
+				run.Add(benchmark.Interleave(balancers, func(b balancer, round *benchmark.Round) {
+					round.Record(benchmark.Key{System: b.name, Workload: "upgrade"}, measure(p, b, (i+1)%endlessUploadEvery == 0))
+				}))
+			}
+			fmt.Fprint(stdout, run.Results().EventTable())
+			return nil
 		}, nil
 	})
 }
 
-// A result summarises what one balancer's clients saw across all upgrades.
+// A result summarises what one balancer's clients saw during an upgrade.
 type result struct {
-	name     string
-	requests int             // number of short requests
-	failures []string        // errors from short requests
-	waits    []time.Duration // latency of the slowest short request in each upgrade
+	requests int      // number of short requests
+	failures []string // errors from short requests
 
-	// The number of upgrades that each kind of long-running request survived.
-	uploads, polls, sockets int
+	// Each of these is 1 if that kind of long-running request survived.
+	uploads, polls, sockets float64
 }
 
-// measure upgrades a balancer under load.
-func measure(t harness.T, b balancer, upgrades int) result {
-	r := result{name: b.name}
+// measure upgrades a balancer under load. It fails t if dengine-lb exceeds a limit.
+func measure(t harness.T, b balancer, endlessUpload bool) benchmark.Values {
+	var r result
 	keepAlive := loadgen.Start(b.addr, nil, loadgen.Profile{Writers: 16, Readers: 16, Rate: 1000})
-	for i := range upgrades {
-		openLoop := startOpenLoop(b.addr)
-		long := openLongRequests(t, b.addr, (i+1)%endlessUploadEvery == 0)
-		b.upgrade()
-		long.finish(&r)
-		slowest := openLoop.stop(&r)
-		r.waits = append(r.waits, max(slowest, keepAlive.Sample().Slowest.Latency))
-		t.Logf("%s, upgrade %d: the slowest short request took %v", b.name, i+1, r.waits[i].Round(time.Millisecond))
-	}
+	openLoop := startOpenLoop(b.addr)
+	long := openLongRequests(t, b.addr, endlessUpload)
+	b.upgrade()
+	long.finish(&r)
+	slowest := openLoop.stop(&r)
 
 	total, err := keepAlive.Stop(harness.WaitTimeout)
 	if err != nil {
@@ -94,38 +97,18 @@ func measure(t harness.T, b balancer, upgrades int) result {
 			b.name, total.Lost, total.Duplicated, total.Stale)
 	}
 
-	r.requests += total.Requests
-	for reason, n := range total.Reasons {
-		r.failures = append(r.failures, slices.Repeat([]string{reason}, n)...)
+	slowest = max(slowest, total.Slowest.Latency)
+	failed := len(r.failures) + total.Errors
+	t.Logf("%s: the slowest short request took %v", b.name, slowest.Round(time.Millisecond))
+	if b.name == dengineLB && failed > 0 {
+		t.Errorf("short requests have failed: %v %q", total.Reasons, slices.Compact(r.failures))
 	}
-	return r
-}
+	if b.name == dengineLB && slowest > maxWait {
+		t.Errorf("a short request took %v, limit is %v", slowest, maxWait)
+	}
 
-// report prints the results as a table. It returns an error if dengine-lb, which must come first,
-// exceeded a limit.
-func report(w io.Writer, results []result) error {
-	var rows [][]string
-	for _, r := range results {
-		slices.Sort(r.waits)
-		outOfTotal := func(n int) string { return fmt.Sprintf("%d of %d", n, len(r.waits)) }
-		rows = append(rows, []string{
-			r.name, fmt.Sprintf("%d of %d", len(r.failures), r.requests),
-			r.waits[len(r.waits)/2].Round(time.Millisecond).String(), slices.Max(r.waits).Round(time.Millisecond).String(),
-			outOfTotal(r.polls), outOfTotal(r.uploads), outOfTotal(r.sockets),
-		})
+	return benchmark.Values{
+		benchmark.Pause: 1000 * slowest.Seconds(), benchmark.Failed: float64(failed), benchmark.Requests: float64(r.requests + total.Requests),
+		benchmark.Upload: r.uploads, benchmark.LongPoll: r.polls, benchmark.WebSocket: r.sockets,
 	}
-	fmt.Fprint(w, stats.Table([]string{
-		"balancer", "failed short requests", "longest wait, median", "longest wait, worst",
-		"waiting reads answered", "uploads completed", "WebSockets still open",
-	}, rows))
-
-	ours := results[0]
-	if len(ours.failures) > 0 {
-		slices.Sort(ours.failures)
-		return fmt.Errorf("short requests have failed:\n  %s", strings.Join(slices.Compact(ours.failures), "\n  "))
-	}
-	if worst := slices.Max(ours.waits); worst > maxWait {
-		return fmt.Errorf("a short request took %v, limit is %v", worst, maxWait)
-	}
-	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -21,31 +22,17 @@ type buildDir struct{ name, dir string }
 // buildAll compiles the base revision and the working tree with identical flags.
 func buildAll(p *harness.Program, base string) ([]buildDir, error) {
 	dir := p.TempDir()
-	tree := filepath.Join(dir, "tree")
 	builds := []buildDir{
 		{oldBuild, filepath.Join(dir, "old")},
 		{oldCopy, filepath.Join(dir, "again")},
 		{newBuild, filepath.Join(dir, "new")},
 	}
 
-	if err := runCommand("git", "worktree", "add", "--quiet", "--detach", tree, base); err != nil {
-		return nil, err
-	}
-	p.Cleanup(func() {
-		if err := runCommand("git", "worktree", "remove", "--force", tree); err != nil {
-			p.Errorf("%v", err)
-		}
-	})
-
 	// With -trimpath, the two directories can share build cache entries.
-	buildArgs := []string{"build", "-trimpath", "-buildvcs=false", "-o"}
-	p.Logf("building %s", base)
-	if err := runCommand("go", append(append([]string{"-C", tree}, buildArgs...), builds[0].dir+"/", "./cmd/...")...); err != nil {
-		return nil, err
-	}
+	benchmark.BuildRevision(p, base, builds[0].dir, "-trimpath")
 
 	p.Logf("building the present tree")
-	if err := runCommand("go", append(buildArgs, builds[2].dir+"/", "./cmd/...")...); err != nil {
+	if err := runCommand("go", "build", "-trimpath", "-buildvcs=false", "-o", builds[2].dir+"/", "./cmd/..."); err != nil {
 		return nil, err
 	}
 

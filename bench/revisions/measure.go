@@ -73,9 +73,16 @@ const idleWorkload = "1000 idle connections"
 
 // results accumulates the samples from all rounds.
 type results struct {
-	rounds   int
-	turn     int // not reset between rounds
-	recorder benchmark.Recorder
+	rounds  int
+	turn    int                // not reset between rounds
+	samples []*benchmark.Round // indexed by turn
+}
+
+func (res *results) record(turn int, k benchmark.Key, s benchmark.Sample) {
+	for len(res.samples) <= turn {
+		res.samples = append(res.samples, new(benchmark.Round))
+	}
+	res.samples[turn].Record(k, s.Values())
 }
 
 func key(build, workload, endpoint string) benchmark.Key {
@@ -209,9 +216,9 @@ func (res *results) measure(s stream) {
 	sample = benchmark.Sample{PerSecond: perSecond / available, CPUMicros: nodes}
 	if s.endpoint == atBalancer {
 		sample.CPUMicros = micros(balancer)
-		res.recorder.Record(res.turn, key(s.build, s.workload, behindBalancer), benchmark.Sample{CPUMicros: nodes})
+		res.record(res.turn, key(s.build, s.workload, behindBalancer), benchmark.Sample{CPUMicros: nodes})
 	}
-	res.recorder.Record(res.turn, key(s.build, s.workload, s.endpoint), sample)
+	res.record(res.turn, key(s.build, s.workload, s.endpoint), sample)
 }
 
 // measureIdle measures the resident memory that idle keep-alive connections use in the balancer and
@@ -249,7 +256,7 @@ func (res *results) measureIdleAt(c cluster, endpoint string, servers ...*harnes
 			}
 			if n == maxConns {
 				mibPer1000 := float64(rss-before) / (1 << 20) * 1000 / (maxConns - baselineConns)
-				res.recorder.Record(res.rounds, key(c.build, idleWorkload, endpoint), benchmark.Sample{RSS: mibPer1000})
+				res.record(res.rounds, key(c.build, idleWorkload, endpoint), benchmark.Sample{RSS: mibPer1000})
 				return
 			}
 			before = rss

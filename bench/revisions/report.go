@@ -40,51 +40,51 @@ func (c comparison) regressed() bool {
 // between the two old builds sets the noise floor for all metrics of the same kind, because with so
 // many metrics a difference that size is likely to occur by chance.
 func (res *results) comparisons() (out []comparison) {
-	medians := map[benchmark.Key]benchmark.Sample{}
-	for _, r := range res.recorder.Rows() {
-		medians[r.Key] = r.Sample
-	}
-
 	// Track the noise for time and memory separately, keyed by their default tolerances.
 	noise := map[float64]float64{timeTolerance: timeTolerance, memoryTolerance: memoryTolerance}
-	add := func(workload, endpoint, measured, name string, metric benchmark.Metric, tolerance float64,
-		value func(benchmark.Sample) float64,
-	) {
+	add := func(workload, endpoint, measured, name string, metric benchmark.Metric, tolerance float64) {
 		oldKey := key(oldBuild, workload, measured)
 		copyKey := key(oldCopy, workload, measured)
 		newKey := key(newBuild, workload, measured)
 
-		v := res.recorder.Evaluate([]benchmark.Target{
-			{Subject: newKey, Baseline: oldKey, Metric: metric},
-			{Subject: newKey, Baseline: copyKey, Metric: metric},
-			{Subject: copyKey, Baseline: oldKey, Metric: metric},
-		})
-		if len(v) == 3 {
-			c := comparison{
-				workload: workload, endpoint: endpoint, metric: name,
-				old: value(medians[oldKey]), new: value(medians[newKey]), noise: v[2].Median,
+		targets := []benchmark.Target{
+			{Name: "new / old", Subject: newKey, Baseline: oldKey, Metric: metric},
+			{Name: "new / copy", Subject: newKey, Baseline: copyKey, Metric: metric},
+			{Name: "copy / old", Subject: copyKey, Baseline: oldKey, Metric: metric},
+		}
+		var turns []*benchmark.Round
+		for _, all := range res.samples {
+			turn := new(benchmark.Round)
+			for _, k := range []benchmark.Key{oldKey, copyKey, newKey} {
+				turn.Record(k, all.Find(k))
 			}
-			c.ratio, c.higherIsBetter = math.Sqrt(v[0].Median*v[1].Median), metric == benchmark.PerSecond
+			turn.Evaluate(targets)
+			turns = append(turns, turn)
+		}
+
+		r := benchmark.Summarize(turns...)
+		if ratio := math.Sqrt(r.Target(targets[0]).Median * r.Target(targets[1]).Median); ratio > 0 {
+			c := comparison{
+				workload: workload, endpoint: endpoint, metric: name, ratio: ratio, higherIsBetter: metric == benchmark.PerSecond,
+				old: r.Figure(oldKey, metric).Median, new: r.Figure(newKey, metric).Median, noise: r.Target(targets[2]).Median,
+			}
 			c.tolerance = tolerance
 			noise[tolerance] = max(noise[tolerance], math.Abs(c.noise-1))
 			out = append(out, c)
 		}
 	}
 
-	perSecond := func(s benchmark.Sample) float64 { return s.PerSecond }
-	micros := func(s benchmark.Sample) float64 { return s.CPUMicros }
 	for _, endpoint := range []string{atBalancer, atNodes} {
 		for _, w := range workloads() {
-			add(w.name, endpoint, endpoint, "requests/s", benchmark.PerSecond, timeTolerance, perSecond)
-			add(w.name, endpoint, endpoint, "CPU time of "+endpoint+", µs", benchmark.CPUMicros, timeTolerance, micros)
+			add(w.name, endpoint, endpoint, "requests/s", benchmark.PerSecond, timeTolerance)
+			add(w.name, endpoint, endpoint, "CPU time of "+endpoint+", µs", benchmark.CPUMicros, timeTolerance)
 			if endpoint == atBalancer {
-				add(w.name, endpoint, behindBalancer, "CPU time of the nodes, µs", benchmark.CPUMicros, timeTolerance, micros)
+				add(w.name, endpoint, behindBalancer, "CPU time of the nodes, µs", benchmark.CPUMicros, timeTolerance)
 			}
 		}
 	}
 	for _, endpoint := range []string{atBalancer, atNodes} {
-		add(idleWorkload, endpoint, endpoint, "memory, MiB", benchmark.RSS, memoryTolerance,
-			func(s benchmark.Sample) float64 { return s.RSS })
+		add(idleWorkload, endpoint, endpoint, "memory, MiB", benchmark.RSS, memoryTolerance)
 	}
 
 	for i, c := range out {

@@ -31,9 +31,9 @@ func TestOnlySignificantSlowdownsCountAsRegressions(t *testing.T) {
 			t.Parallel()
 			var res results
 			for turn := range 3 {
-				res.recorder.Record(turn, key(oldBuild, "PUT", atNodes), benchmark.Sample{PerSecond: 100, CPUMicros: 100})
-				res.recorder.Record(turn, key(oldCopy, "PUT", atNodes), tt.oldCopy)
-				res.recorder.Record(turn, key(newBuild, "PUT", atNodes), tt.newBuild)
+				res.record(turn, key(oldBuild, "PUT", atNodes), benchmark.Sample{PerSecond: 100, CPUMicros: 100})
+				res.record(turn, key(oldCopy, "PUT", atNodes), tt.oldCopy)
+				res.record(turn, key(newBuild, "PUT", atNodes), tt.newBuild)
 			}
 
 			table, regressions := report(res.comparisons())

@@ -33,9 +33,9 @@ func etcdVersion(root string) (string, error) {
 	return strings.TrimSpace(string(out)), nil
 }
 
-// buildEtcd builds etcdModule and returns the path of the binary. It uses the same path as "make
+// BuildEtcd builds etcdModule and returns the directory of the binary. It uses the same one as "make
 // bench".
-func buildEtcd(t harness.T, root string) string {
+func BuildEtcd(t harness.T, root string) string {
 	t.Helper()
 	path, err := filepath.Abs(filepath.Join(root, "bin", "compare"))
 	if err != nil {
@@ -45,7 +45,7 @@ func buildEtcd(t harness.T, root string) string {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", etcdModule, err, out)
 	}
-	return path
+	return filepath.Dir(path)
 }
 
 // etcd implements system for a three-member etcd cluster, with one client connected to all the
@@ -60,7 +60,7 @@ type etcd struct {
 func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	t.Helper()
 	const size = 3
-	program := buildEtcd(t, s.Root)
+	program := filepath.Join(s.Frontend.Programs, "compare")
 	dir := t.TempDir()
 	clientPorts := harness.FreePorts(t, size)
 	peerPorts := harness.FreePorts(t, size)

@@ -1,12 +1,39 @@
 package failover
 
 import (
+	"net"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/test/harness"
 )
+
+func TestMain(m *testing.M) {
+	defer harness.Cleanup()
+	m.Run()
+}
+
+// A refused or accepted connection would tell the followers more than a dead host does.
+func TestDeadHostAnswersNoSYN(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NoLB: true})
+	fault, err := Find("dead-host")
+	if err != nil {
+		t.Fatal(err)
+	}
+	leader := fault.Victim(c)
+	fault.Inject(c, leader)
+
+	for _, addr := range []string{leader.Advertised.Raft, leader.Advertised.HTTP, leader.Advertised.Health} {
+		if _, err := net.DialTimeout("tcp", addr, 300*time.Millisecond); !os.IsTimeout(err) {
+			t.Errorf("connecting to %s: got %v, want a timeout", addr, err)
+		}
+	}
+	fault.Heal(c, leader)
+}
 
 func TestStallsThatExceedLimitAreReported(t *testing.T) {
 	t.Parallel()

@@ -14,10 +14,8 @@ import (
 type Fault struct {
 	Name        string
 	Description string
-	Attempts    int // default number of attempts
 	Limit       Limit
 	Scope       Scope
-	Optional    bool            // only measured when requested by name
 	Options     harness.Options // cluster options; if Bank is set, the load uses the bank's routes
 	Duration    time.Duration   // time between Inject and Heal
 
@@ -54,6 +52,9 @@ const Control = "none"
 // downtime is how long a stopped process stays down before it is restarted.
 const downtime = time.Second
 
+// outage is how long a leader stays unresponsive. etcd needs up to 2 s to suspect it.
+const outage = 3 * time.Second
+
 // majorityLimit is the longest acceptable stall once a majority is back up.
 const majorityLimit = 500 * time.Millisecond
 
@@ -62,98 +63,104 @@ func Faults() []Fault {
 	unresponsiveLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
 	return append([]Fault{
 		{
-			Name: Control, Description: "control, no fault", Attempts: 20, Scope: AllFrontends, Duration: downtime,
+			Name: Control, Description: "control, no fault", Scope: AllFrontends, Duration: downtime,
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "kill-leader", Description: "SIGKILL of the leader", Attempts: 50, Scope: AllFrontends, Duration: downtime,
+			Name: "kill-leader", Description: "SIGKILL of the leader", Scope: AllFrontends, Duration: downtime,
 			Limit:  Limit{P50: 40 * time.Millisecond, Max: 250 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "kill-bank", Description: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Duration: downtime,
+			Name: "kill-bank", Description: "SIGKILL of the leader, routes of a bank", Scope: AllProxies, Duration: downtime,
 			Options: harness.Options{Bank: true},
 			Victim:  (*harness.Cluster).Leader, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "term-leader", Description: "SIGTERM of the leader", Attempts: 50, Scope: AllFrontends, Duration: downtime,
+			// Linux frees a process's memory before it closes its sockets.
+			Name: "kill-large", Description: "SIGKILL of a leader with a million keys", Duration: downtime,
+			Options: harness.Options{Keys: 1_000_000},
+			Victim:  (*harness.Cluster).Leader, Inject: kill, Heal: restart,
+		},
+		{
+			Name: "term-leader", Description: "SIGTERM of the leader", Scope: AllFrontends, Duration: downtime,
 			Limit:  Limit{P50: 20 * time.Millisecond, Max: 150 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Inject: terminate, Heal: restart,
 		},
 		{
-			Name: "stop-leader", Description: "SIGSTOP of the leader, SIGCONT after 10 s",
-			Attempts: 20, Scope: AllFrontends, Duration: 10 * time.Second,
+			Name: "stop-leader", Description: "SIGSTOP of the leader, SIGCONT after 3 s",
+			Scope: AllFrontends, Duration: outage,
 			Limit:  unresponsiveLimit,
 			Victim: (*harness.Cluster).Leader, Inject: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
-			Name: "dead-host", Description: "the leader's host dies, and is back after 10 s",
-			Attempts: 10, Scope: AllFrontends, Duration: 10 * time.Second,
+			Name: "dead-host", Description: "the leader's host dies, and is back after 3 s",
+			Scope: AllFrontends, Duration: outage,
 			Limit:  unresponsiveLimit,
 			Victim: (*harness.Cluster).Leader, Inject: killHost, Heal: restart,
 		},
 		{
-			Name: "kill-follower", Description: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Duration: downtime,
+			Name: "kill-follower", Description: "SIGKILL of a follower", Scope: AllProxies, Duration: downtime,
 			Limit:  Limit{AboveControl: 50 * time.Millisecond},
 			Victim: follower, Inject: kill, Heal: restart,
 		},
 		{
-			Name: "restart-leader", Description: "the leader restarts while another node is down", Attempts: 20, Duration: downtime,
+			Name: "restart-leader", Description: "the leader restarts while another node is down", Duration: downtime,
 			Limit:  Limit{P50: majorityLimit},
 			Victim: (*harness.Cluster).Leader, Inject: restartWithFollowerDown, Heal: startAll,
 		},
 		{
 			Name: "majority-returns", Description: "a majority returns after the leader and a follower were killed",
-			Attempts: 20, Duration: 2 * downtime, MeasureFromHeal: true,
+			Duration: 2 * downtime, MeasureFromHeal: true,
 			Limit:  Limit{P50: majorityLimit},
 			Victim: (*harness.Cluster).Leader, Inject: killMajority, Heal: startOneByOne,
 		},
 		{
-			Name: "rolling", Description: "every node restarted, one after the other", Attempts: 10,
+			Name: "rolling", Description: "every node restarted, one after the other",
 			Limit:  Limit{Max: 150 * time.Millisecond},
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: restartAll,
 		},
 		{
-			Name: "grow", Description: "members added and removed: 1, 3, 5, 7 and 3 nodes", Attempts: 3,
+			Name: "grow", Description: "members added and removed: 1, 3, 5, 7 and 3 nodes",
 			Limit: Limit{P50: 150 * time.Millisecond}, Options: harness.Options{Nodes: 1},
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
 			Name: "cut-leader", Description: "leader cut off from followers and clients for 5 s",
-			Attempts: 10, Scope: AllFrontends, Duration: 5 * time.Second,
+			Scope: AllFrontends, Duration: 5 * time.Second,
 			Limit: unresponsiveLimit, Options: harness.Options{Relays: true},
 			Victim: (*harness.Cluster).Leader, Inject: isolate, Heal: reconnect,
 		},
 		{
-			Name: "disk-error", Description: "leader's log disk returns errors", Attempts: 10, Duration: downtime,
+			Name: "disk-error", Description: "leader's log disk returns errors", Duration: downtime,
 			Limit: Limit{P50: 100 * time.Millisecond, Max: time.Second}, Options: harness.Options{Faults: true},
 			Victim: (*harness.Cluster).Leader, Inject: failDisk, Heal: replaceDisk,
 		},
 		{
-			Name: "disk-hang", Description: "leader's log disk hangs, answers after 10 s", Attempts: 10, Duration: 10 * time.Second,
+			Name: "disk-hang", Description: "leader's log disk hangs, answers after 10 s", Duration: 10 * time.Second,
 			Limit: Limit{P50: 2500 * time.Millisecond, Max: 4 * time.Second}, Options: harness.Options{Faults: true},
 			Victim: (*harness.Cluster).Leader, Inject: hangDisk, Heal: resumeDisk,
 		},
-	}, optionalFaults()...)
+	}, diagnosticFaults()...)
 }
 
-// optionalFaults returns faults that isolate the effect of a single mechanism.
-func optionalFaults() []Fault {
+// diagnosticFaults returns faults that isolate the effect of a single mechanism.
+func diagnosticFaults() []Fault {
 	return []Fault{
 		{
 			Name: "mute-leader", Description: "SIGKILL of a leader that has applied writes and sent no responses",
-			Attempts: 10, Duration: downtime, Optional: true,
-			Options: harness.Options{Relays: true, Faults: true},
-			Victim:  (*harness.Cluster).Leader, Inject: muteAndKill, Heal: restart,
+			Duration: downtime,
+			Options:  harness.Options{Relays: true, Faults: true},
+			Victim:   (*harness.Cluster).Leader, Inject: muteAndKill, Heal: restart,
 		},
 		{
 			Name: "million-keys", Description: "control for backup: no fault, a million keys",
-			Attempts: 5, Duration: 5 * time.Second, Optional: true,
-			Options: harness.Options{Keys: 1_000_000},
-			Inject:  func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
+			Duration: 5 * time.Second,
+			Options:  harness.Options{Keys: 1_000_000},
+			Inject:   func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "backup", Description: "backup of a million keys from the leader to the disk of its log", Attempts: 5, Optional: true,
+			Name: "backup", Description: "backup of a million keys from the leader to the disk of its log",
 			Options: harness.Options{Keys: 1_000_000},
 			Victim:  (*harness.Cluster).Leader,
 			Inject:  func(_ *harness.Cluster, p *harness.Process) { p.Backup() },

@@ -30,6 +30,10 @@ type Frontend struct {
 	TLS      bool     // use TLS on all connections, including from clients
 	Direct   bool     // clients connect directly to a follower
 	IsEtcd   bool
+
+	// Programs is the directory of the binaries to run. For etcd, get it from BuildEtcd. For dengine, it
+	// defaults to a build of the current source.
+	Programs string
 }
 
 // Frontends returns the frontends that "make failover" measures, starting with dengine-lb.

@@ -33,9 +33,10 @@ const (
 )
 
 // LoadProfile returns a load with the given numbers of writes and reads per second. Each client
-// sends one request per second, so stalls shorter than that do not affect the rate.
+// sends one request per second, so stalls shorter than that do not affect the rate. Nor do they make
+// the clients open connections, whose handshakes would lengthen the stall.
 func LoadProfile(writes, reads int) loadgen.Profile {
-	return loadgen.Profile{Writers: writes, Readers: reads, Rate: writes + reads}
+	return loadgen.Profile{Writers: writes, Readers: reads, Rate: writes + reads, Spread: writes + reads}
 }
 
 // Setup describes a measurement.
@@ -84,7 +85,9 @@ func Measure(t harness.T, s Setup) Row {
 	s.Load.Wake = wake
 	s.Load.Service = tgt.service
 	l = loadgen.Start(tgt.addr, tgt.tls, s.Load)
-	WaitForWrites(t, l, max(warmUpWrites, s.Load.Writers)) // readers need every writer's key to exist
+	settled := time.After(s.Settle)                       // a new leader is suspected later than an established one
+	WaitForWrites(t, l, max(warmUpWrites, s.Load.Spread)) // by then, all connections are open
+	<-settled
 
 	var attempts []attempt
 	cpu := procstat.ReadMachineTime()

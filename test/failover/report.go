@@ -16,44 +16,42 @@ const maxExamples = 10
 
 // A Row holds the results for one fault on one frontend. Times are in milliseconds.
 type Row struct {
-	Name     string `json:"name"`  // name of the fault
-	Fault    string `json:"fault"` // description of the fault
-	Frontend string `json:"front"`
-	Attempts int    `json:"attempts"`
+	Fault    string // description of the fault
+	Frontend string
+	Attempts int
 
-	Writes      int            `json:"writes"`
-	Failed      int            `json:"failed"` // failed writes
-	Reads       int            `json:"reads"`
-	FailedReads int            `json:"failed_reads"`
-	StaleReads  int            `json:"stale_reads"` // reads that missed a previously acknowledged write
-	Lost        int            `json:"lost"`        // acknowledged writes missing from a node
-	Duplicated  int            `json:"doubled"`     // writes applied twice, or applied despite being rejected
-	Reasons     map[string]int `json:"reasons,omitempty"`
-	Examples    []string       `json:"examples,omitempty"` // keys with lost or duplicated writes
+	Writes      int
+	Failed      int // failed writes
+	Reads       int
+	FailedReads int
+	StaleReads  int // reads that missed a previously acknowledged write
+	Lost        int // acknowledged writes missing from a node
+	Duplicated  int // writes applied twice, or applied despite being rejected
+	Reasons     map[string]int
+	Examples    []string // keys with lost or duplicated writes
 
-	StallP50        float64 `json:"stall_p50_ms"`
-	StallP99        float64 `json:"stall_p99_ms"`
-	StallMax        float64 `json:"stall_max_ms"`
-	SyncDuringStall float64 `json:"sync_in_max_ms"` // slowest disk probe during the longest stall
-	Slowest         float64 `json:"slowest_ms"`     // slowest request
-	RecoveryP50     float64 `json:"back_p50_ms"`    // time from healing the fault to full recovery
-	RecoveryMax     float64 `json:"back_max_ms"`
+	Stalls          []float64 // one for each attempt
+	StallP50        float64
+	StallMax        float64
+	SyncDuringStall float64 // slowest disk probe during the longest stall
+	Slowest         float64 // slowest request
+	RecoveryP50     float64 // time from healing the fault to full recovery
 
-	Stolen float64 `json:"stolen_percent"` // CPU time that the hypervisor gave to other VMs
+	Stolen float64 // CPU time that the hypervisor gave to other VMs
 
-	Exceeded []string `json:"over,omitempty"`    // limits that were exceeded
-	Problem  string   `json:"problem,omitempty"` // why the measurement failed, if it did
+	Exceeded []string // limits that were exceeded
+	Problem  string   // why the measurement failed, if it did
 }
 
 // Unmeasured returns a placeholder row for a measurement that could not be completed.
 func Unmeasured(s Setup, problem string) Row {
-	return Row{Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Problem: problem}
+	return Row{Fault: s.Fault.Description, Frontend: s.Frontend.Description, Problem: problem}
 }
 
 func newRow(s Setup, attempts []attempt, total loadgen.Stats, violations []loadgen.Violation) Row {
 	failed := total.Writes - total.Acked
 	r := Row{
-		Name: s.Fault.Name, Fault: s.Fault.Description, Frontend: s.Frontend.Description, Attempts: len(attempts),
+		Fault: s.Fault.Description, Frontend: s.Frontend.Description, Attempts: len(attempts),
 		Writes: total.Writes, Failed: failed, Reads: total.Requests - total.Writes, FailedReads: total.Errors - failed,
 		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Slowest.Latency),
 	}
@@ -68,16 +66,15 @@ func newRow(s Setup, attempts []attempt, total loadgen.Stats, violations []loadg
 	var stalls, recoveries []time.Duration
 	for _, a := range attempts {
 		stalls, recoveries = append(stalls, a.stall), append(recoveries, a.recovery)
+		r.Stalls = append(r.Stalls, ms(a.stall))
 		if a.stall == slices.Max(stalls) {
 			r.SyncDuringStall = ms(a.sync)
 		}
 	}
 
 	r.StallP50 = ms(stats.Quantile(stalls, 0.5))
-	r.StallP99 = ms(stats.Quantile(stalls, 0.99))
 	r.StallMax = ms(stats.Quantile(stalls, 1))
 	r.RecoveryP50 = ms(stats.Quantile(recoveries, 0.5))
-	r.RecoveryMax = ms(stats.Quantile(recoveries, 1))
 	return r
 }
 
@@ -110,7 +107,7 @@ func (r Row) HasErrors() bool {
 func WriteTable(w io.Writer, rows []Row) error {
 	header := []string{
 		"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled",
-		"stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen",
+		"stall p50", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen",
 	}
 	var cells [][]string
 	for _, r := range rows {
@@ -129,18 +126,14 @@ func WriteTable(w io.Writer, rows []Row) error {
 
 func (r Row) cells() []string {
 	if r.Problem != "" {
-		return append([]string{r.Fault, r.Frontend, "not measured"}, make([]string, 12)...)
+		return append([]string{r.Fault, r.Frontend, "not measured"}, make([]string, 11)...)
 	}
 
-	mark := ""
-	if len(r.Exceeded) > 0 {
-		mark = " (over)"
-	}
 	out := []string{r.Fault, r.Frontend}
 	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Duplicated} {
 		out = append(out, fmt.Sprint(n))
 	}
-	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.SyncDuringStall),
+	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallMax), FormatMillis(r.SyncDuringStall),
 		FormatMillis(r.Slowest), FormatMillis(r.RecoveryP50), fmt.Sprintf("%.0f %%", r.Stolen))
 }
 
@@ -158,7 +151,6 @@ func (r Row) notes() []string {
 		return append(out, r.Problem)
 	}
 
-	out = append(out, r.Exceeded...)
 	for _, reason := range slices.Sorted(maps.Keys(r.Reasons)) {
 		out = append(out, fmt.Sprintf("%d × %s", r.Reasons[reason], reason))
 	}

@@ -50,7 +50,7 @@ func startDengine(t harness.T, s Setup) (*dengine, target) {
 	t.Helper()
 	o := s.Fault.Options
 	o.NoLB = s.Frontend.ThirdParty() || s.Frontend.Direct
-	o.TLS = s.Frontend.TLS
+	o.TLS, o.Programs = s.Frontend.TLS, s.Frontend.Programs
 	o.NodeArgs = slices.Concat(o.NodeArgs, s.Frontend.NodeArgs)
 	c := harness.Start(t, o)
 
