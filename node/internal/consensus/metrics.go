@@ -60,4 +60,8 @@ func (g *Group) Collect(out metric.Sink) {
 		float64(c.elections.Suspicions.Load()))
 	out.Counter("crash_elections_total", "Elections this node called because its leader crashed.",
 		float64(c.elections.CrashElections.Load()))
+	out.Counter("early_elections_total", "Elections this node called because its leader's host did not answer.",
+		float64(c.elections.EarlyElections.Load()))
+	out.Counter("false_alarms_total", "Times this node took its leader's host for dead and then heard from the same process.",
+		float64(c.elections.FalseAlarms.Load()))
 }

@@ -51,6 +51,7 @@ func (g *Group) monitor(c *components) {
 		g.port.Recheck() // disconnects removed members
 
 		// As a side effect, Report publishes any change to long-polling health checks.
+		beforeReport := clock.Now()
 		report := g.role.Report()
 		if report.Primary || report.Following {
 			g.lineage.RecordLeaderAt(clock.Now())
@@ -64,6 +65,8 @@ func (g *Group) monitor(c *components) {
 			// Wake up when the lease expires, because the application's leader tasks must return
 			// before another node can be elected.
 			leaseTimer.Reset(time.Until(g.peerProgress.LeaseEnd(c.replica.Voters(), c.replica.Self, term, clock.Now())))
+		} else if wait := c.transport.OldLeaseEnd(term).Sub(beforeReport); wait > 0 {
+			leaseTimer.Reset(wait) // to become primary on time
 		}
 
 		select {

@@ -52,6 +52,7 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 // when it loses that role. It returns when parent is done. The caller must ensure that parent is
 // cancelled by the time the node stops.
 func (n *Node) WhileLeading(parent context.Context, f func(context.Context)) {
+	n.Group.AvoidEarlyElections()
 	for parent.Err() == nil {
 		r := n.Group.Report()
 		if !r.Primary { // a leader is only primary once it has started its term and can reach a majority

@@ -34,6 +34,7 @@ func TestElectionAvoidsFollowerWithUnappliedEntries(t *testing.T) {
 				depose(c, leader)
 
 				c.mustWrite(2*heartbeatTimeout, "after the leader change")
+				c.awaitPrimaryOtherThan(leaderTimeout, leader) // a dead host's lease has to end
 				c.checkLeader(followers[1-slow], term+1)
 			})
 		}

@@ -144,11 +144,14 @@ func TestSilentLeaderIsReplacedInOneElection(t *testing.T) {
 
 		leader := c.leader()
 		term := c.term()
-		c.partition(leader, c.followers()...)
-		c.mustWrite(heartbeatTimeout+resumeLimit, "after the partition")
+		follower := c.followers()[0]
+		c.pause(leader, 2*heartbeatTimeout)
+		if took := c.timeWrite(follower); took > heartbeatTimeout+resumeLimit {
+			c.t.Errorf("the first write took %v, want at most %v", took, heartbeatTimeout+resumeLimit)
+		}
 
 		if got := c.term(); got != term+1 {
-			c.t.Errorf("term after the leader was partitioned = %d, want %d (one election)", got, term+1)
+			c.t.Errorf("term after the leader was paused = %d, want %d (one election)", got, term+1)
 		}
 
 		called := c.logged("election called")[len(before):]

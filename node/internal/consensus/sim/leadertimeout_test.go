@@ -267,9 +267,9 @@ func TestLeasesDoNotOverlapAfterLateHeartbeat(t *testing.T) {
 	})
 }
 
-// The vote request makes the voter forget the old leader. If that election fails, the voter must still
-// wait for the lease to expire before it takes part in another one.
-func TestVoterStaysOutOfElectionsUntilLeaseExpires(t *testing.T) {
+// The vote request makes the voter forget the old leader. If that election fails, the winner of the
+// next one must still wait for the lease to expire.
+func TestLeaseIsRememberedAfterFailedElection(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {
 		old, candidate, voter := c.renewLeaseAfterSupport()
@@ -287,7 +287,7 @@ func TestVoterStaysOutOfElectionsUntilLeaseExpires(t *testing.T) {
 }
 
 // A voter misses one election, supports the next, and only then hears from the current leader. Its
-// support still counts even though its term has changed, so it has to delay its vote.
+// support still counts even though its term has changed, so its vote has to report that lease.
 func TestLeasesDoNotOverlapIfVoterMissedAnElection(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{net: lan}, func(c *cluster) {

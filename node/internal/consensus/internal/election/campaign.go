@@ -2,6 +2,7 @@ package election
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -110,7 +111,11 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) attemptResult 
 	others, needed := e.replica.OtherVoters()
 	voters := len(others) + 1
 	own := e.rank()
-	supporters := e.poll(ctx, s.Since, others, needed, SupportRequest{Rank: own})
+	polled := others
+	if e.isEarly(s) { // the poll would wait for the dead host
+		polled = slices.DeleteFunc(slices.Clone(others), func(id string) bool { return id == s.Leader.ID })
+	}
+	supporters := e.poll(ctx, s.Since, polled, needed, SupportRequest{Rank: own})
 	supporters = withoutLeader(supporters, needed)
 
 	rivals := supporters
@@ -276,6 +281,9 @@ func (e *Elections) mayStillWin() bool {
 func (e *Elections) recordElection(s Suspicion, agreed, voters int) {
 	if s.isCrash {
 		e.CrashElections.Add(1)
+	}
+	if errors.Is(s.cause, errHostUnreachable) {
+		e.EarlyElections.Add(1)
 	}
 
 	now := clock.Now()

@@ -4,8 +4,8 @@
 // A failover has three steps:
 //
 //  1. Each voter independently notices that it has no live leader and records a Suspicion
-//     (suspicion.go). Either the leader's process has exited (crash.go), or the leader is silent or
-//     unknown (failuredetector.go).
+//     (suspicion.go). Either the leader's process has exited (crash.go), its host does not answer
+//     (deadhost.go), or the leader is silent or unknown (failuredetector.go).
 //  2. A voter with a suspicion asks the others whether they share it (campaign.go; support.go
 //     responds). If a majority does, the voter with the longest log proceeds. This poll replaces
 //     raft's pre-vote.
@@ -87,13 +87,12 @@ type Transport interface {
 	// use by MayWin.
 	SetCanVote(voter raft.ServerID, canVote bool, grace time.Duration)
 
-	// RecordSupport records that this node supports an election. If it later extends the old
-	// leader's lease, its vote is delayed until the lease expires.
-	RecordSupport(lastLogTerm uint64)
+	// Announced returns the leader timeouts that this node has received.
+	Announced() transport.Announcement
 
-	// IsDelayingVote reports whether this node is delaying a vote until the old leader's lease
-	// expires.
-	IsDelayingVote() bool
+	// ReleaseLease records that the given term's leader is no longer primary, so that its successor
+	// does not wait for its lease.
+	ReleaseLease(leader raft.ServerID, term uint64)
 
 	// RecordPause records that this process was paused, which increases the leader timeout it
 	// announces.
@@ -143,6 +142,8 @@ type Elections struct {
 	HasLivenessConn atomic.Bool   // whether a liveness connection to the leader is open
 	Suspicions      atomic.Uint64 // number of suspected leader crashes
 	CrashElections  atomic.Uint64 // number of elections this node called after a crash
+	EarlyElections  atomic.Uint64 // number of elections this node called before the leader timeout, for a dead host
+	FalseAlarms     atomic.Uint64 // number of times a host that seemed dead was not
 
 	// Set by New and never modified.
 	cfg      Config
@@ -152,11 +153,12 @@ type Elections struct {
 	self     raft.ServerID
 
 	// Failure detection.
-	wake      chan struct{}             // see Wake
-	electedAt atomic.Pointer[time.Time] // see ElectedAt
-	polledAt  atomic.Pointer[time.Time] // see PolledAt
-	delays    delayMeter
-	backlog   backlogMeter
+	wake         chan struct{}             // see Wake
+	electedAt    atomic.Pointer[time.Time] // see ElectedAt
+	polledAt     atomic.Pointer[time.Time] // see PolledAt
+	falseAlarmAt atomic.Pointer[time.Time] // nil if there has been none
+	delays       delayMeter
+	backlog      backlogMeter
 
 	timerRestarts int // number of times restartRaftTimer has restarted the timer
 

@@ -104,11 +104,11 @@ func (e *Elections) checkSilence(leader raft.ServerID, ticks int, silentSince, n
 		}
 		cause = fmt.Errorf("no response from a majority within the heartbeat timeout (%v)", e.timeouts.Heartbeat)
 	} else {
-		timeout, leaseEnd := e.cfg.PeerProgress.Announced()
-		if silence < timeout || now.Before(leaseEnd) {
+		announced := e.cfg.Transport.Announced()
+		if silence < announced.Timeout || now.Before(announced.End) {
 			return
 		}
-		cause = fmt.Errorf("no contact with a leader within the leader timeout (%v)", timeout.Round(time.Millisecond))
+		cause = fmt.Errorf("no contact with a leader within the leader timeout (%v)", announced.Timeout.Round(time.Millisecond))
 	}
 
 	s := e.newSuspicion(string(leader), now, cause)

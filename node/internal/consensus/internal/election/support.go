@@ -70,9 +70,6 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	if e.prefersOtherCandidate(req.Rank) {
 		resp.Supports = false
 	}
-	if resp.Supports {
-		e.cfg.Transport.RecordSupport(req.Rank.Term)
-	}
 	return resp, nil
 }
 

@@ -97,11 +97,6 @@ func (e *Elections) stillHolds(s *Suspicion) bool {
 		return false
 	}
 
-	// A vote request made raft forget the old leader, but we still have to honour its lease.
-	if leader == "" && e.cfg.Transport.IsDelayingVote() {
-		return false
-	}
-
 	// A crashed leader's final appends may still be in a socket buffer. They would change our rank,
 	// so wait until raft has drained those connections.
 	hasUnreadAppends := s.isCrash && e.cfg.Port.HasRaftStreamsFrom(s.Leader)

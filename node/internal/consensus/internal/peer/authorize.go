@@ -67,6 +67,9 @@ func (s Sender) Check(message string) error {
 // Read implements net.Conn. It discards data from a removed member even if Recheck has not run yet.
 func (c *inbound) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.port.received(Process{c.member, c.incarnation})
+	}
 	if c.member != "" && c.port.Node.Excludes(c.member) {
 		return 0, net.ErrClosed
 	}

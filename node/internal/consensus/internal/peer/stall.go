@@ -64,6 +64,7 @@ func (c *Outbound) Read(b []byte) (int, error) {
 		c.progress.advanced.Store(true)
 		c.progress.buffered.Store(0)
 		c.progress.received.Store(true)
+		c.port.received(Process{c.member, c.Reply.Incarnation})
 	}
 	return n, c.translateError(err, alreadyStalled)
 }

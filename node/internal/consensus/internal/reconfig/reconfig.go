@@ -58,6 +58,8 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
+	// OldLeaseEnd returns when the leases of earlier leaders end; see transport.Transport.OldLeaseEnd.
+	OldLeaseEnd func(term uint64) time.Time
 
 	PermanentLearner bool   // never promote this node to a voter
 	MemoryBytes      uint64 // this node's memory limit in bytes
@@ -254,6 +256,11 @@ func (r *Reconfigurer) change(ctx context.Context, decide func(membership.State)
 	case r.changeLock <- struct{}{}:
 		defer func() { <-r.changeLock }()
 	case <-ctx.Done():
+		return membership.Change{}, membership.ErrNotSettled
+	}
+
+	// The votes of different voters might not report an earlier leader's lease.
+	if wait := time.Until(r.OldLeaseEnd(term)); wait > 0 && !clock.Sleep(ctx, wait) {
 		return membership.Change{}, membership.ErrNotSettled
 	}
 

@@ -66,11 +66,11 @@ type leadership struct {
 // messages and those from earlier terms.
 func (t *Transport) recordLeader(message any, currentTerm uint64) {
 	var sender leadership
-	timeout := t.cfg.HeartbeatTimeout
+	meta := appendMeta{mode: modeWaiting, timeout: t.cfg.HeartbeatTimeout} // a snapshot vouches for nothing
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
-		timeout = t.announcedTimeout(req)
+		meta = appendMeta{mode: parseAppendMeta(req).mode, timeout: t.announcedTimeout(req)}
 	case *raft.InstallSnapshotRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
 	default:
@@ -79,7 +79,7 @@ func (t *Transport) recordLeader(message any, currentTerm uint64) {
 
 	if sender.term >= currentTerm {
 		t.lastLeader.Store(sender)
-		t.cfg.PeerProgress.recordAnnounced(timeout)
+		t.granted.record(sender, meta)
 	}
 }
 

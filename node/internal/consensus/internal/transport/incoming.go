@@ -41,7 +41,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 	case *raft.RequestVoteRequest:
 		t.recordVoteRequest(req)
 		t.bypassVoterCheck(&req.RPCHeader)
-		t.deliver(t.delayVote(rpc, req))
+		t.deliver(t.reportLeases(rpc))
 	}
 }
 

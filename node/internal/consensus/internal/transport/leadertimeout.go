@@ -6,6 +6,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
+	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 )
 
@@ -13,30 +14,34 @@ import (
 // election for that long after receiving the message. Once a majority has responded, the leader
 // remains primary for the same duration, measured from when it sent the message. Since both sides
 // use the same value, the leader is free to change it with every message. The rationale is in
-// docs/internals/consensus.md.
+// docs/internals/consensus.md, and leases.go covers elections that take place all the same.
 
 const (
-	// minLeaderTimeout is the leader timeout on a quiet network.
-	minLeaderTimeout = 250 * time.Millisecond
+	// MinLeaderTimeout is the leader timeout on a quiet network.
+	MinLeaderTimeout = 250 * time.Millisecond
 
 	// maxAdaptiveTimeout is the heartbeat timeout above which the leader timeout no longer adapts.
 	// An operator who configures a longer one is expecting long pauses, and wouldn't want the first
 	// of them to trigger an election.
 	maxAdaptiveTimeout = time.Second
 
-	// delayFactor is the ratio of the leader timeout to the longest recent delay.
-	delayFactor = 3
+	// DelayFactor is the ratio of the leader timeout to the longest recent delay.
+	DelayFactor = 3
 
 	// heartbeatsPerTimeout leaves half of the timeout as slack for delays. More heartbeats would
 	// cost an idle leader much more CPU.
 	heartbeatsPerTimeout = 2
+
+	// FastHeartbeatsPerTimeout applies instead if the leader may be replaced early. It determines how
+	// soon a follower can notice a dead host.
+	FastHeartbeatsPerTimeout = 4
 
 	// delayWindow is the window size for recentMax. A delay is remembered for between one and two
 	// windows.
 	delayWindow = time.Minute
 
 	// largeAppendBytes is the size at which an append can delay a heartbeat by half of
-	// minLeaderTimeout on a 1 Mbit/s link.
+	// MinLeaderTimeout on a 1 Mbit/s link.
 	largeAppendBytes = 16_000
 )
 
@@ -159,7 +164,7 @@ func (t *Transport) prepareForLargeAppend(peer raft.ServerID, req *raft.AppendEn
 	}
 
 	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
-	appendMeta{timeout: t.cfg.HeartbeatTimeout}.attachTo(heartbeat)
+	appendMeta{mode: t.modeFor(peer, req.Term, t.cfg.HeartbeatTimeout), timeout: t.cfg.HeartbeatTimeout}.attachTo(heartbeat)
 	// Members are addressed by id. This is best effort: the append is sent even if the heartbeat
 	// fails.
 	_ = t.doRoundTrip(peer, raft.ServerAddress(peer), heartbeat, new(raft.AppendEntriesResponse))
@@ -183,7 +188,7 @@ func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Du
 		return t.cfg.HeartbeatTimeout, measured
 	}
 	delay = max(delay, t.cfg.WritingFor())
-	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), measured
+	return min(max(DelayFactor*delay, MinLeaderTimeout), t.cfg.HeartbeatTimeout), measured
 }
 
 // LeaderTimeout returns the current leader timeout. On the leader, this is the maximum over all
@@ -191,7 +196,7 @@ func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Du
 // defaults to the heartbeat timeout.
 func (t *Transport) LeaderTimeout() (longest time.Duration) {
 	if r := t.cfg.Raft(); r.State() != raft.Leader {
-		longest, _ = t.cfg.PeerProgress.Announced()
+		longest = t.Announced().Timeout
 	} else {
 		for _, s := range r.GetConfiguration().Configuration().Servers {
 			if timeout, measured := t.timeoutFor(s.ID, r.CurrentTerm()); measured && s.Suffrage == raft.Voter {
@@ -213,7 +218,22 @@ func (t *Transport) announceTimeout(peer raft.ServerID, req *raft.AppendEntriesR
 	if !measured {
 		timeout = t.cfg.HeartbeatTimeout
 	}
-	appendMeta{timeout, parseAppendMeta(req).prevDigest}.attachTo(req)
+	appendMeta{t.modeFor(peer, req.Term, timeout), timeout, parseAppendMeta(req).prevDigest}.attachTo(req)
+}
+
+// modeFor returns the mode for a message that announces timeout. A leader that announces the
+// maximum is new, expects delays or has a fixed timeout, so it must not be replaced early.
+func (t *Transport) modeFor(peer raft.ServerID, term uint64, timeout time.Duration) leaseMode {
+	switch format := t.cfg.PeerProgress.ReadableFormat(peer); {
+	case format != 0 && format < kv.Format8: // any other mode would hide the digest from it
+		return modeFirm
+	case clock.Now().Before(t.OldLeaseEnd(term)):
+		return modeWaiting
+	case timeout < t.cfg.HeartbeatTimeout && t.cfg.MayBeReplacedEarly != nil && t.cfg.MayBeReplacedEarly():
+		return modeReplaceable
+	default:
+		return modeFirm
+	}
 }
 
 // announcedTimeout returns the leader timeout announced in req, capped at the heartbeat timeout.
@@ -256,11 +276,11 @@ func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, 
 }
 
 // untilHeartbeat returns how long to sleep before sending the next heartbeat or checking again. A
-// heartbeat is due halfway through the timeout that the peer last acknowledged, which may be
+// heartbeat is due partway through the timeout that the peer last acknowledged, which may be
 // shorter than the one we would announce now. If that is the full heartbeat timeout, or the peer is
 // down, raft's own heartbeats are sufficient.
 func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duration {
-	const recheckInterval = minLeaderTimeout / heartbeatsPerTimeout
+	const recheckInterval = MinLeaderTimeout / heartbeatsPerTimeout
 	last := t.cfg.PeerProgress.ackFor(peer, term)
 	silence := time.Since(last.sent)
 	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Standing.Check(standing.Replicate) != nil {
@@ -273,6 +293,9 @@ func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duratio
 	acknowledged := last.leaseEnd.Sub(last.sent)
 	if acknowledged >= t.cfg.HeartbeatTimeout {
 		return recheckInterval
+	}
+	if t.modeFor(peer, term, acknowledged) == modeReplaceable {
+		return acknowledged/FastHeartbeatsPerTimeout - silence
 	}
 	return acknowledged/heartbeatsPerTimeout - silence
 }

@@ -24,8 +24,6 @@ type PeerProgress struct {
 	acked      map[raft.ServerID]ack
 	handshakes map[raft.ServerID]handshake
 	lastAppend LastAppend
-	announced  time.Duration // see Announced
-	leaseEnd   time.Time
 }
 
 // An ack records what a peer has acknowledged in one term. It uses send times rather than receive
@@ -143,23 +141,6 @@ func (p *PeerProgress) recordReceived(term, commit uint64, at time.Time) {
 	if term >= p.lastAppend.Term { // ignore delayed appends from earlier leaders
 		p.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, p.lastAppend.Commit)}
 	}
-}
-
-// recordAnnounced records the leader timeout from a newly received message. The deadline never
-// moves backwards, because heartbeats can overtake appends.
-func (p *PeerProgress) recordAnnounced(timeout time.Duration) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.announced = timeout
-	p.leaseEnd = clock.Later(p.leaseEnd, clock.Now().Add(timeout))
-}
-
-// Announced returns the most recently received leader timeout, and the time by which all announced
-// timeouts will have expired. Both are zero if none has been received.
-func (p *PeerProgress) Announced() (last time.Duration, leaseEnd time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.announced, p.leaseEnd
 }
 
 // recordRejected remembers err if it indicates that an entry or snapshot was written by a newer

@@ -107,7 +107,15 @@ func (t *Transport) acceptTransfer(req *raft.TimeoutNowRequest) error {
 	if t.cfg.Standing.Check(standing.TakeOver) != nil {
 		return errors.New("it is also stopping")
 	}
-	valid := func() bool { return t.localState().check(req) == nil }
+
+	valid := func() bool {
+		state := t.localState()
+		if state.check(req) != nil {
+			return false
+		}
+		t.ReleaseLease(state.leader, state.term)
+		return true
+	}
 	if !t.CallElection(acceptTransferTimeout, valid) {
 		return errors.New("its Raft loop is busy")
 	}

@@ -56,11 +56,11 @@ type Transport struct {
 	hint         commitHint     // latest commit hint picked up from hints
 	lastAppended acceptedAppend // last append handed to raft, which may still be writing it
 
-	// Election state; see votes.go and votedelay.go.
-	tally           voteTally                     // votes in our own most recent election
-	voteRequestTerm atomic.Uint64                 // see VoteRequestTerm; written only by dispatch
-	lastSupport     atomic.Pointer[supportRecord] // nil if we have never supported an election
-	delayedVotes    atomic.Int32                  // number of vote requests held by delayVote
+	// Election state; see votes.go and leases.go.
+	tally           voteTally     // votes in our own most recent election
+	voteRequestTerm atomic.Uint64 // see VoteRequestTerm; written only by dispatch
+	granted         grantedLeases
+	inherited       inheritedLeases
 
 	// Leader state for replication and heartbeats; see leadertimeout.go.
 	failures       sync.Map     // peer id -> latest replicationFailure; deleted on success
@@ -103,6 +103,10 @@ type Config struct {
 	// WritingFor returns how long the current disk write has been running, or 0 if there is none.
 	WritingFor func() time.Duration
 
+	// MayBeReplacedEarly reports whether followers may cut this leader's timeout short if its host
+	// seems dead. If nil, they never may.
+	MayBeReplacedEarly func() bool
+
 	// OnSlowerThanMajority is called when this leader's disk lags behind a majority by DiskTimeout.
 	// It returns an error if the leader must step aside, and is provided by storage.DiskWatch. If
 	// DiskTimeout is zero, it is never called.
@@ -117,6 +121,9 @@ type Config struct {
 	// OnCandidate, if non-nil, is called on the first vote request for each newer term. It is
 	// provided by package election.
 	OnCandidate func(raft.ServerID)
+
+	// OnVote, if non-nil, is called after a voter has responded, which may bring OldLeaseEnd forward.
+	OnVote func()
 
 	// OnConflict is called with an error wrapping ErrConflict if the history has diverged. It must
 	// stop the node.

@@ -130,7 +130,7 @@ func (p *recordingPipeline) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.
 func TestReplicationPipelineSplitsOversizedBatch(t *testing.T) {
 	t.Parallel()
 	inner := new(recordingPipeline)
-	cfg := Config{Raft: noRaft, RaftLog: slowLog{}, Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 100}
+	cfg := Config{Raft: noRaft, PeerProgress: NewPeerProgress(), RaftLog: slowLog{}, Standing: standing.New(nil), WritingFor: notWriting, MaxBytes: 100}
 	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: cfg}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {

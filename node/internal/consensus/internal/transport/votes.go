@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"encoding/json"
 	"slices"
 	"sync"
 	"time"
@@ -21,8 +22,18 @@ func (t *Transport) RequestVote(
 	}
 
 	t.tally.recordRequest(id, args.Term)
+	t.recordLeases(t.cfg.Self, args.Term, t.granted.report())
 	err := retryStaleConn(func() error { return t.Network.RequestVote(id, addr, args, resp) })
 	err = t.checkResponse(id, args.Term, resp.Term, err)
+
+	if err == nil && resp.Term == args.Term {
+		var report leaseReport
+		_ = json.Unmarshal(resp.Peers, &report) // a vote without a report leaves it zero
+		t.recordLeases(id, args.Term, report)
+		if t.cfg.OnVote != nil {
+			t.cfg.OnVote()
+		}
+	}
 	t.tally.recordResult(id, args.Term, err == nil && resp.Granted)
 	return err
 }
