@@ -280,6 +280,14 @@ func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
 	eventually(t, "the backend connection to close", func() bool { return backend.closed.Load() == 1 })
 }
 
+func TestDefaultsKeepConnectionOfClientThatPausesForASecond(t *testing.T) {
+	t.Parallel()
+	safe := lb.Tune(new(lb.DefaultConfig())).SafeIdleTime
+	if safe <= time.Second || safe >= 2*time.Second {
+		t.Errorf("an idle connection is reused for %v, want more than a second, but less than gunicorn's timeout of 2 s", safe)
+	}
+}
+
 func TestIdleClientsDoNotUseUpBackendsWorkers(t *testing.T) {
 	t.Parallel()
 	var worker sync.Mutex
@@ -290,7 +298,7 @@ func TestIdleClientsDoNotUseUpBackendsWorkers(t *testing.T) {
 			_, _ = io.WriteString(c, homePage)
 		}
 	}))
-	lb.Tune(&cfg).PrivateIdleTimeout = time.Millisecond
+	lb.Tune(&cfg).SafeIdleTime = time.Millisecond
 	lb.Tune(&cfg).BackendIdleTimeout = time.Hour
 	bal := startBalancer(t, cfg)
 
@@ -308,7 +316,7 @@ func TestUnrepeatableRequestAvoidsConnectionThatMayBeClosing(t *testing.T) {
 			_, _ = r.Peek(1)
 		}
 	}))
-	lb.Tune(&cfg).AssumedIdleTimeout = time.Nanosecond
+	lb.Tune(&cfg).SafeIdleTime = time.Nanosecond
 	lb.Tune(&cfg).MaxBufferedBody = 10
 	cfg.ReadPaths = []string{"POST /search"}
 	bal := startBalancer(t, cfg)
@@ -330,7 +338,7 @@ func TestAnnouncedIdleTimeoutOverridesAssumedOne(t *testing.T) {
 			_, _ = io.WriteString(c, "HTTP/1.1 204 No Content\r\nKeep-Alive: timeout=600\r\n\r\n")
 		}
 	}))
-	lb.Tune(&cfg).AssumedIdleTimeout = time.Nanosecond
+	lb.Tune(&cfg).SafeIdleTime = time.Nanosecond
 	bal := startBalancer(t, cfg)
 
 	c := client(t)

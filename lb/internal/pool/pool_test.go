@@ -32,7 +32,7 @@ func idleBackend(t *testing.T) string {
 
 // testLimits returns limits that allow the given number of connections, all of which may be idle.
 func testLimits(conns int) Limits {
-	return Limits{Open: conns, Idle: conns, IdleTimeout: time.Minute, PrivateIdleTimeout: time.Hour, BufferSize: 4096}
+	return Limits{Open: conns, Idle: conns, IdleTimeout: time.Minute, SafeIdleTime: time.Hour, BufferSize: 4096}
 }
 
 func newTestPool(addr string, limits Limits) *Pool {
@@ -95,7 +95,7 @@ func TestConnectionIsNotUsedCloseToBackendsIdleTimeout(t *testing.T) {
 		{5 * time.Hour, 2 * time.Hour, true, true},
 	} {
 		limits := testLimits(1)
-		limits.AssumedIdleTimeout = time.Hour
+		limits.SafeIdleTime = 30 * time.Minute
 		p := newTestPool(idleBackend(t), limits)
 		t.Cleanup(p.Close)
 

@@ -6,8 +6,11 @@ import (
 )
 
 // A private connection may hold the remains of a request, so it is reused only by the client connection
-// that sent that request. It stays idle only briefly, because it may occupy one of the backend's workers, and
-// not at all if another request needs its slot.
+// that sent that request. It may occupy one of the backend's workers, so it stays idle only while it is safe
+// for that client's next write, and not at all if another request needs its slot.
+
+// privateSweepInterval is how often idle private connections are checked for expiry.
+const privateSweepInterval = 250 * time.Millisecond
 
 // An Owner identifies a client connection. It must be comparable.
 type Owner any
@@ -40,7 +43,7 @@ func (p *Pool) keepPrivate(conn *Conn) {
 // held.
 func (p *Pool) scheduleExpiry() {
 	if p.privateTimer == nil && len(p.private) > 0 {
-		p.privateTimer = time.AfterFunc(p.limits.PrivateIdleTimeout, p.expirePrivate)
+		p.privateTimer = time.AfterFunc(privateSweepInterval, p.expirePrivate)
 	}
 }
 
@@ -50,7 +53,7 @@ func (p *Pool) expirePrivate() {
 	defer p.mu.Unlock()
 
 	for owner, conn := range p.private {
-		if time.Since(conn.idleSince) >= p.limits.PrivateIdleTimeout {
+		if conn.mayCloseSoon(true) || time.Since(conn.idleSince) > p.limits.IdleTimeout {
 			p.closePrivate(owner)
 		}
 	}

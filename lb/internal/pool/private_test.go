@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"go.uber.org/zap"
 )
 
@@ -48,7 +49,7 @@ func TestPrivateConnectionIsClosedBeforeItsSlotIsReused(t *testing.T) {
 
 func TestIdlePrivateConnectionAllowsAnotherDial(t *testing.T) {
 	t.Parallel()
-	limits := Limits{Open: 10 * maxDials, PrivateIdleTimeout: time.Hour, BufferSize: 4096}
+	limits := Limits{Open: 10 * maxDials, IdleTimeout: time.Hour, SafeIdleTime: time.Hour, BufferSize: 4096}
 	dials := make(chan func(), limits.Open) // dials do not start until the test runs them
 	p := New(idleBackend(t), limits, func(run func()) { dials <- run }, zap.NewNop())
 	defer p.Close()
@@ -66,5 +67,38 @@ func TestIdlePrivateConnectionAllowsAnotherDial(t *testing.T) {
 
 	if got, want := len(dials), maxDials+1; got != want {
 		t.Errorf("%d dials are in flight, want %d", got, want)
+	}
+}
+
+func TestPrivateConnectionIsKeptWhileItIsSafeToUse(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		announced, idle time.Duration
+		kept            bool
+	}{
+		{0, 59 * time.Minute, true},
+		{0, time.Hour, false},
+		{time.Hour, 30 * time.Minute, false},
+		{6 * time.Hour, 2 * time.Hour, true},
+		{100 * time.Hour, 11 * time.Hour, false},
+	} {
+		limits := testLimits(1)
+		limits.SafeIdleTime, limits.IdleTimeout = time.Hour, 10*time.Hour
+		p := newTestPool(idleBackend(t), limits)
+		t.Cleanup(p.Close)
+
+		conn := mustGet(t, p)
+		conn.Owner = "a client"
+		conn.RecordResponse(&httpmsg.Response{IdleTimeout: tt.announced})
+		conn.answered = conn.answered.Add(-tt.idle)
+		p.Put(conn)
+		p.mu.Lock()
+		conn.idleSince = conn.answered
+		p.mu.Unlock()
+
+		p.expirePrivate()
+		if kept := p.Size() == 1; kept != tt.kept {
+			t.Errorf("case %+v: connection kept = %v", tt, kept)
+		}
 	}
 }

@@ -49,10 +49,8 @@ type Settings struct {
 	BackendIdleConns   int           // maximum idle connections per backend
 	BackendIdleTimeout time.Duration // how long an idle connection is kept open
 
-	// PrivateIdleTimeout replaces BackendIdleTimeout for a connection that only one client may reuse.
-	PrivateIdleTimeout time.Duration
-
-	// AssumedIdleTimeout is how soon a backend may close an idle connection if it does not say. The
-	// shortest default that we know of is gunicorn's 2 s.
-	AssumedIdleTimeout time.Duration
+	// SafeIdleTime is how long a write may reuse an idle connection if the backend announces no timeout. It
+	// lies between the pause of a client that writes once a second and the shortest default timeout that we
+	// know of, which is gunicorn's 2 s.
+	SafeIdleTime time.Duration
 }
