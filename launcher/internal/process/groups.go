@@ -4,10 +4,9 @@ import (
 	"errors"
 	"slices"
 	"syscall"
-)
 
-// procInfo describes a live process on this host.
-type procInfo struct{ pid, parent, group int }
+	"github.com/dengine/dengine/internal/proctable"
+)
 
 // groups lists the IDs of a run's process groups, including any created by descendants such as
 // timeout or setsid. We signal all of them because wrappers like a shell or "go run" do not forward
@@ -21,27 +20,26 @@ func (g groups) current() groups {
 	if len(g) == 0 {
 		return nil
 	}
-	all, ok := listProcesses()
+	all, ok := proctable.List()
 	if !ok {
 		return g
 	}
 
-	// Keep scanning until a pass finds no new descendants.
+	// Never signal group 0 or 1, because kill(2) takes 0 for our own group and -1 for all processes.
+	ownGroup := syscall.Getpgrp()
+	all = slices.DeleteFunc(all, func(p proctable.Process) bool { return p.Exited || p.Group <= 1 || p.Group == ownGroup })
+
 	var found groups
-	isMember := make(map[int]bool) // keyed by PID
-	for before := -1; len(isMember) > before; {
-		before = len(isMember)
-		for _, p := range all {
-			inGroup := slices.Contains(g, p.group) || slices.Contains(found, p.group)
-			if !inGroup && !isMember[p.parent] {
-				continue
-			}
-			isMember[p.pid] = true
-			if !slices.Contains(found, p.group) {
-				found = append(found, p.group)
-			}
+	proctable.Select(all, func(p proctable.Process, parentBelongs bool) bool {
+		if slices.Contains(found, p.Group) {
+			return true
 		}
-	}
+		if !parentBelongs && !slices.Contains(g, p.Group) {
+			return false
+		}
+		found = append(found, p.Group)
+		return true
+	})
 	return found
 }
 

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"os"
 	"strings"
 	"syscall"
 
@@ -22,32 +21,4 @@ func IsStopped(pid int) bool {
 	}
 	stat, err := proc.Stat()
 	return err == nil && strings.EqualFold(stat.State, "T")
-}
-
-// listProcesses returns every process that could be a child's descendant. It skips zombies, which
-// are never reaped in a container without an init process. ok is false if /proc is missing or
-// belongs to a different PID namespace.
-func listProcesses() (all []procInfo, ok bool) {
-	if self, err := procfs.Self(); err != nil || self.PID != os.Getpid() {
-		return nil, false
-	}
-	procs, err := procfs.AllProcs()
-	if err != nil {
-		return nil, false
-	}
-
-	ownGroup := syscall.Getpgrp()
-	for _, proc := range procs {
-		stat, err := proc.Stat()
-		// Check the thread count too: the main thread can be a zombie while other threads still
-		// hold the ports.
-		if err != nil || (stat.State == "Z" && stat.NumThreads == 1) {
-			continue
-		}
-
-		if stat.PGRP > 1 && stat.PGRP != ownGroup { // kill(2) treats -1 as all processes and 0 as our own group
-			all = append(all, procInfo{stat.PID, stat.PPID, stat.PGRP})
-		}
-	}
-	return all, true
 }

@@ -12,6 +12,3 @@ func childAttributes() *syscall.SysProcAttr {
 
 // IsStopped always returns false, since the check relies on Linux's /proc.
 func IsStopped(int) bool { return false }
-
-// listProcesses is unsupported on this platform, since it relies on Linux's /proc.
-func listProcesses() (all []procInfo, ok bool) { return nil, false }

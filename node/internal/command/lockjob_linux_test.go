@@ -1,10 +1,12 @@
 package command_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -27,6 +29,9 @@ func TestLockFollowsWholeJob(t *testing.T) {
 		"signals reach another process group":          testLockSignalsOtherGroup,
 		"the job dies with the guard":                  testLockGuardKilled,
 		"a signal to the parent stops the job":         testLockSignalFromCommand,
+		"signals reach another session":                testLockSignalsOtherSession,
+		"another session dies with the guard":          testLockGuardKilledWithOtherSession,
+		"it survives the loss of its program file":     testLockProgramReplaced,
 		"a daemon is left alone":                       testLockLeavesDaemon,
 		"it does not wait for its own filter":          testLockIgnoresInheritedChild,
 	} {
@@ -98,12 +103,70 @@ func testLockGuardKilled(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "get", "locks/unguarded").wantExit(2, "")
 }
 
+// The worker outlives its parent, because it ignores SIGTERM.
+func testLockSignalsOtherSession(t *testing.T, c *nodetest.Cluster) {
+	const worker = `trap 'echo terminated' TERM; echo $$; for i in $(seq 100); do sleep 1 & wait; done`
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "session", "--", "setsid", "-w", "sh", "-c", worker)
+	pid := holder.pid()
+
+	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+	if got := holder.line(); got != "terminated" {
+		t.Fatalf("output = %q, want %q", got, "terminated")
+	}
+
+	_ = holder.cmd.Process.Signal(syscall.SIGINT)
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
+	if harness.Alive(pid) {
+		t.Error("the worker is still running after the lock was released")
+	}
+}
+
+func testLockGuardKilledWithOtherSession(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "unguarded session", "--",
+		"sh", "-c", `echo $PPID; exec setsid -w sh -c 'echo $$; exec sleep 100'`)
+	guard, worker := holder.pid(), holder.pid()
+
+	_ = syscall.Kill(guard, syscall.SIGKILL)
+	harness.Until(t, "the lock process to exit", func() bool { return !harness.Alive(holder.cmd.Process.Pid) })
+	if harness.Alive(worker) {
+		t.Error("the worker is still running after the lock was released")
+	}
+}
+
+func testLockProgramReplaced(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "replaced", "--", "sh", "-c", "echo held; read line; exit 0")
+	holder.line()
+
+	// Let cp write the copy, or a concurrent fork could keep it open and make it unusable.
+	program := filepath.Join(t.TempDir(), "program")
+	if out, err := exec.CommandContext(t.Context(), "cp", os.Args[0], program).CombinedOutput(); err != nil {
+		t.Fatalf("cp: %v: %s", err, out)
+	}
+	var out harness.Buffer
+	waiter := exec.CommandContext(t.Context(), program, "lock", "--wait", "1m", "replaced", "--", "echo", "ran")
+	waiter.Env, waiter.Stdout, waiter.Stderr = childEnv(c.URL), &out, &out
+	if err := waiter.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := errors.Join(os.Remove(program), os.WriteFile(program, []byte("half of a new version"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	holder.stdin.Close()
+	if err := waiter.Wait(); err != nil {
+		t.Errorf("lock: %v", err)
+	}
+	if got := out.String(); got != "ran\n" {
+		t.Errorf("output = %q, want %q", got, "ran\n")
+	}
+}
+
 func testLockSignalFromCommand(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "lock", "--ttl", "1h", "parent", "--", "sh", "-c", "kill $PPID; read line").wantExit(143, "")
 }
 
 func testLockLeavesDaemon(t *testing.T, c *nodetest.Cluster) {
-	const script = `setsid sh -c 'echo $$; exec sleep 100 >&- 2>&-' & read line; exit 0`
+	const script = `pid=$(setsid -f sh -c 'echo $$; exec sleep 100 >&- 2>&-'); echo $pid; read line; exit 0`
 	for _, interrupted := range []bool{false, true} {
 		holder := start(t, c.URL, "lock", "--ttl", "1h", "daemon", "--", "sh", "-c", script)
 		daemon := holder.pid()

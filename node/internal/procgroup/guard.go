@@ -48,7 +48,8 @@ func Guard(args []string) error {
 	}
 
 	send(report{PID: pid})
-	job := tree{pgid: pid, command: pid}
+	job := newTree(os.Getpid(), pid)
+	job.command = pid
 	job.supervise(requests, send)
 	return nil
 }

@@ -1,12 +1,14 @@
 // Package procgroup runs a job that cannot outlive the current process. It is used by "dengine-node
 // lock", which needs to know when a command and its background work have ended.
 //
-// A job consists of a command and all of its descendants, except those that start their own session.
-// On systems other than Linux, it only includes the command's process group.
+// A job consists of a command and all of its descendants, except for daemons, which are in another
+// session and whose parent has exited. On systems other than Linux, it only includes the command's
+// process group.
 //
 // The lock is held until the whole job has exited, because a shell doesn't wait for filters such as
 // ">(gzip >file)". A process group would be too narrow, since timeout(1) and shells with job
-// control create their own. A new session is how a daemon says that it means to stay.
+// control create their own. So would a session, since "su -c" runs its command in a new one. A signal
+// can kill su first, so the sessions that the job has at that moment stay part of it.
 //
 // A guard process is the command's parent. It is a second instance of the same binary, because the
 // container image has no shell. As a subreaper, it adopts the job's orphans, so its descendants in
@@ -14,7 +16,8 @@
 // it may have inherited other children: bash makes the tee in "lock … > >(tee log)" one.
 //
 // Each of the two cleans up if the other dies. The guard kills the job when its pipe from "lock"
-// closes. If the guard is killed, "lock" adopts the job and kills it.
+// closes. If the guard is killed, "lock" adopts the job and kills it. That includes any daemons if the
+// command was still running, because it dies with the guard and its children then look the same.
 //
 // There is a single shutdown path (runLocked): send SIGTERM to the job, send SIGKILL after a grace
 // period, and release the lock once no process is left. The lock is renewed throughout.
@@ -42,6 +45,8 @@ import (
 	"slices"
 	"strconv"
 	"syscall"
+
+	"github.com/dengine/dengine/internal/proctable"
 )
 
 // A report is the state of a job. The guard sends one whenever that state changes.
@@ -70,6 +75,7 @@ type Job struct {
 	last        report
 	err         error
 	pgid        int
+	inherited   []proctable.Process // everything that was running before the job
 	commandDone chan struct{}
 	done        chan struct{}
 }
@@ -78,12 +84,13 @@ type Job struct {
 // binary with guardArg as the first argument. That process must pass its remaining arguments to Guard.
 func Start(cmd *exec.Cmd, guardArg string) (*Job, error) {
 	adoptOrphans() // in case the guard is killed
+	inherited, _ := proctable.List()
 	requests, reports, err := startGuard(cmd, guardArg)
 	if err != nil {
 		return nil, fmt.Errorf("start the guard: %w", err)
 	}
 
-	j := &Job{guard: cmd, requests: requests, commandDone: make(chan struct{}), done: make(chan struct{})}
+	j := &Job{guard: cmd, requests: requests, inherited: inherited, commandDone: make(chan struct{}), done: make(chan struct{})}
 	decoder := json.NewDecoder(reports)
 	if err := decoder.Decode(&j.last); err != nil || j.last.StartError != "" {
 		requests.Close()
@@ -126,7 +133,7 @@ func startGuard(cmd *exec.Cmd, guardArg string) (requests, reports *os.File, err
 	defer guardReports.Close()
 
 	cmd.Args = slices.Insert(cmd.Args, 0, cmd.Path)
-	cmd.Path = self
+	cmd.Path = ownProgram(self)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := startWithPipes(cmd, []string{self, guardArg}, guardRequests, guardReports); err != nil {
 		return nil, nil, errors.Join(err, requests.Close(), reports.Close())
@@ -169,7 +176,16 @@ func (j *Job) follow(reports *json.Decoder) {
 
 // killOrphans kills whatever a dead guard has left behind, and waits for it to exit.
 func (j *Job) killOrphans() {
-	orphans := tree{pgid: j.last.PID, spared: syscall.Getpgrp()}
+	orphans := newTree(os.Getpid(), j.last.PID)
+	orphans.spared = syscall.Getpgrp()
+	if !j.last.Exited {
+		all, _ := proctable.List()
+		for _, p := range all { // members ignores sessions without a descendant of ours
+			if !slices.ContainsFunc(j.inherited, func(old proctable.Process) bool { return old.Session == p.Session }) {
+				orphans.sessions[p.Session] = true
+			}
+		}
+	}
 	orphans.supervise(nil, func(report) {})
 }
 
@@ -186,9 +202,10 @@ func (j *Job) Wait() (Result, error) {
 }
 
 // Processes returns the job's running processes, as far as the system lists them.
-func (j *Job) Processes() []Process {
-	all, _ := listProcesses()
-	return members(all, j.guard.Process.Pid, j.pgid)
+func (j *Job) Processes() []proctable.Process {
+	all, _ := proctable.List()
+	procs, _ := newTree(j.guard.Process.Pid, j.pgid).members(all)
+	return procs
 }
 
 // Terminate sends SIGTERM to the job, followed by SIGCONT so that stopped processes can handle it.

@@ -10,8 +10,8 @@ func commandAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: t
 // adoptOrphans is a no-op because only Linux has subreapers.
 func adoptOrphans() {}
 
-// listProcesses reports that the process table is unavailable.
-func listProcesses() ([]Process, bool) { return nil, false }
-
-// setProcessName does nothing, because only listProcesses needs the name.
+// setProcessName does nothing, because only proctable.List needs the name.
 func setProcessName(string) {}
+
+// ownProgram returns self, since there is no other way to run this program.
+func ownProgram(self string) string { return self }

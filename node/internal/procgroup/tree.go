@@ -2,12 +2,14 @@ package procgroup
 
 import (
 	"errors"
+	"maps"
 	"os"
 	"os/signal"
 	"slices"
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/internal/proctable"
 	"golang.org/x/sys/unix"
 )
 
@@ -18,44 +20,51 @@ const (
 	maxPollInterval = 500 * time.Millisecond
 )
 
-// A Process is an entry in the system's process table.
-type Process struct {
-	PID  int
-	Name string // the program's name, without arguments; any process can change its own
-
-	parent, pgid, session int
-	zombie                bool
-}
-
-// members returns the running processes in our session that descend from root or belong to the process
-// group pgid.
-func members(all []Process, root, pgid int) []Process {
-	parents := make(map[int]int)
-	for _, p := range all {
-		parents[p.PID] = p.parent
-	}
-	descends := func(pid int) bool {
-		for range all { // the list is not a snapshot, so it could contain a cycle
-			if pid = parents[pid]; pid == root || pid == 0 {
-				break
-			}
-		}
-		return pid == root
-	}
-
-	session, _ := unix.Getsid(0) // cannot fail for the calling process
-	return slices.DeleteFunc(all, func(p Process) bool {
-		related := descends(p.PID) || (pgid != 0 && p.pgid == pgid)
-		return p.zombie || p.session != session || !related
-	})
-}
-
 // A tree is a job as seen by the process that it descends from.
 type tree struct {
+	root    int // the process that adopts the job's orphans
 	command int // the command's PID, or 0 once it has been reaped
 	pgid    int // the command's process group, or 0 once that is empty, since the ID may then be reused
 	spared  int // a process group that is not part of the job
 	state   report
+
+	// sessions holds the sessions in which even an orphan belongs to the job: our own, and those that the
+	// job had when it was signalled.
+	sessions map[int]bool
+}
+
+func newTree(root, pgid int) *tree {
+	session, _ := unix.Getsid(0) // cannot fail for the calling process
+	return &tree{root: root, pgid: pgid, sessions: map[int]bool{session: true}}
+}
+
+// members returns the job's running processes, along with t.sessions and any others that they are in.
+func (t *tree) members(all []proctable.Process) (procs []proctable.Process, sessions map[int]bool) {
+	related := proctable.Select(all, func(p proctable.Process, parentBelongs bool) bool {
+		return parentBelongs || p.Parent == t.root || (t.pgid != 0 && p.Group == t.pgid)
+	})
+	related = slices.DeleteFunc(related, func(p proctable.Process) bool { return t.spared != 0 && p.Group == t.spared })
+
+	sessions = maps.Clone(t.sessions)
+	guards := guardsIn(related)
+	procs = proctable.Select(related, func(p proctable.Process, parentBelongs bool) bool {
+		if parentBelongs && !guards[p.Parent] { // a nested lock's guard also adopts daemons
+			sessions[p.Session] = true
+		}
+		return sessions[p.Session]
+	})
+	return procs, sessions
+}
+
+// guardsIn returns the PIDs of the guards among procs.
+func guardsIn(procs []proctable.Process) map[int]bool {
+	guards := make(map[int]bool)
+	for _, p := range procs {
+		if p.Name == guardName {
+			guards[p.PID] = true
+		}
+	}
+	return guards
 }
 
 // supervise reaps children until the job has ended, and calls send whenever its state changes. A value
@@ -107,7 +116,8 @@ func (t *tree) running(send func(report)) bool {
 		}
 
 		// The list may hide other users' processes, but it does tell zombies from running ones.
-		procs, listed := t.list()
+		all, listed := proctable.List()
+		procs, _ := t.members(all)
 		if len(procs) > 0 || errors.Is(groupErr, syscall.EPERM) || (groupErr == nil && !listed) {
 			break
 		}
@@ -144,20 +154,18 @@ func (t *tree) reap(send func(report)) (reaped, hasChildren bool) {
 	}
 }
 
-// list returns the job's processes. listed is false if the system doesn't list processes.
-func (t *tree) list() (procs []Process, listed bool) {
-	all, listed := listProcesses()
-	procs = members(all, os.Getpid(), t.pgid)
-	return slices.DeleteFunc(procs, func(p Process) bool { return t.spared != 0 && p.pgid == t.spared }), listed
-}
-
 // signal sends the signals to each process of the job.
 func (t *tree) signal(signals ...syscall.Signal) {
-	procs, _ := t.list() // before any signal, so as to spare what the processes start in order to clean up
+	// List them before any signal. That spares what they start in order to clean up, and a parent that has
+	// exited no longer ties its children's session to the job.
+	all, _ := proctable.List()
+	procs, sessions := t.members(all)
+	t.sessions = sessions
+
 	if signals[0] != syscall.SIGKILL {
 		procs = withoutNestedJobs(procs)
 	}
-	procs = slices.DeleteFunc(procs, func(p Process) bool { return t.pgid != 0 && p.pgid == t.pgid })
+	procs = slices.DeleteFunc(procs, func(p proctable.Process) bool { return t.pgid != 0 && p.Group == t.pgid })
 
 	for _, sig := range signals {
 		_ = t.signalGroup(sig)
@@ -169,14 +177,9 @@ func (t *tree) signal(signals ...syscall.Signal) {
 
 // withoutNestedJobs removes any guards and their descendants from procs. Their own lock passes a signal
 // on to them, and a second one would interrupt their cleanup.
-func withoutNestedJobs(procs []Process) []Process {
-	for _, guard := range slices.Clone(procs) {
-		if guard.Name == guardName {
-			nested := append(members(slices.Clone(procs), guard.PID, 0), guard)
-			procs = slices.DeleteFunc(procs, func(p Process) bool { return slices.Contains(nested, p) })
-		}
-	}
-	return procs
+func withoutNestedJobs(procs []proctable.Process) []proctable.Process {
+	nested := proctable.Select(procs, func(p proctable.Process, parentBelongs bool) bool { return parentBelongs || p.Name == guardName })
+	return slices.DeleteFunc(procs, func(p proctable.Process) bool { return slices.Contains(nested, p) })
 }
 
 // signalGroup sends sig to the command's process group, unless that has been found empty.
