@@ -189,3 +189,23 @@ func TestErrorSaysHowToAddMissingLoopbackAlias(t *testing.T) {
 		t.Errorf("error for a missing loopback alias = %q, want it to contain %q", err, want)
 	}
 }
+
+func TestLauncherFindsStaticTokens(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "node.toml")
+	if err := os.WriteFile(file, []byte("static_tokens = true"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for args, want := range map[string]bool{
+		"--tokens=t":                             false,
+		"--static-tokens":                        true,
+		"--static-tokens --tokens=t":             true,
+		"--config=" + file:                       true,
+		"--static-tokens=false --config=" + file: false,
+	} {
+		if got := (nodeOptions{args: strings.Fields(args)}).hasStaticTokens(); got != want {
+			t.Errorf("hasStaticTokens() with %s = %t, want %t", args, got, want)
+		}
+	}
+}

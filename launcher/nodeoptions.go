@@ -1,8 +1,10 @@
 package launcher
 
 import (
+	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -84,6 +86,18 @@ func (n nodeOptions) tokensFile() string {
 		return ""
 	}
 	return path
+}
+
+// hasStaticTokens reports whether the nodes read their tokens file only at startup.
+func (n nodeOptions) hasStaticTokens() bool {
+	value, origin := n.passed().Lookup("static-tokens")
+	if origin == precedence.Default {
+		value, origin = n.inferred().Lookup("static-tokens")
+	}
+
+	// A flag without a value is true, but lookupFlag returns the next argument for it.
+	isSet, err := strconv.ParseBool(fmt.Sprint(value))
+	return isSet || (err != nil && origin == precedence.Flag)
 }
 
 // isRegularFile reports whether path is a regular file or a link to one. Reading anything else, such

@@ -29,7 +29,7 @@ const (
 // fileState is what Tokens remembers from one read of the file to the next.
 type fileState struct {
 	mu       sync.Mutex
-	isStream bool // a pipe or a device, which can only be read once
+	isStatic bool // it is only read once, because of Settings.StaticTokens or because it is a pipe or a device
 	text     string
 	parsed   parsedFile // from text
 	parseErr error
@@ -56,7 +56,26 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 		return nil, err
 	}
 	if info, err := os.Stat(path); err == nil {
-		t.file.isStream = !info.Mode().IsRegular()
+		t.file.isStatic = !info.Mode().IsRegular()
+	}
+	return t, nil
+}
+
+// openTokens opens the tokens file that settings specify. It refuses one whose edits we would miss: a mount
+// keeps showing the old file once an editor has replaced it, so a revoked token would keep working.
+//
+// This is only checked at startup. Rejecting all tokens once the file has been replaced would turn an
+// ordinary edit into an outage.
+func openTokens(settings Settings, now func() time.Time, log *zap.Logger) (*Tokens, error) {
+	t, err := Open(settings.Tokens, now, log)
+	if err != nil {
+		return nil, err
+	}
+
+	t.file.isStatic = t.file.isStatic || settings.StaticTokens
+	if !t.file.isStatic && isMountPoint(t.path) {
+		return nil, fmt.Errorf("tokens: %s is mounted on its own, so edits may never arrive and a revoked token would keep working; "+
+			"mount its directory instead, or set static-tokens and restart after every change", t.path)
 	}
 	return t, nil
 }
@@ -75,7 +94,7 @@ func (t *Tokens) load(confirmations int) error {
 	f := &t.file
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.isStream {
+	if f.isStatic {
 		return nil
 	}
 

@@ -19,6 +19,7 @@ type Settings struct {
 	Certs             string // certificate directory, if any
 	TLS               string // a certs.Mode
 	Tokens            string // tokens file; if empty, no token is required
+	StaticTokens      bool   // read Tokens only once
 	NoInsecureWarning bool   // suppress warnings about unprotected ports
 
 	Kind certs.Kind
@@ -84,7 +85,7 @@ func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *
 	}
 
 	if settings.Tokens != "" {
-		if s.Tokens, err = Open(settings.Tokens, now, log); err != nil {
+		if s.Tokens, err = openTokens(settings, now, log); err != nil {
 			return nil, err
 		}
 	}

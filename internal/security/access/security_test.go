@@ -3,6 +3,8 @@ package access
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -49,4 +51,24 @@ func TestPersistentReloadErrorIsLoggedOncePerDay(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Some file sharing between a host and its containers makes a mounted file vanish when it is replaced.
+func TestStaticTokensOutliveTheirFile(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(path, []byte("- - read:\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s, err := OpenSecurity(Settings{Tokens: path, StaticTokens: true}, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if err := errors.Join(os.Remove(path), s.Tokens.Reload()); err != nil {
+		t.Error(err)
+	}
+	if !s.Tokens.AllowsAnonymous(Read, nil) {
+		t.Error("the permission was lost along with the file")
+	}
 }

@@ -25,6 +25,7 @@ func (c Config) securitySettings(httpListen string) access.Settings {
 		Certs:             c.Certs,
 		TLS:               c.TLS,
 		Tokens:            c.Tokens,
+		StaticTokens:      c.StaticTokens,
 		NoInsecureWarning: c.NoInsecureWarning,
 		Kind:              certs.Node,
 		Name:              c.Name,

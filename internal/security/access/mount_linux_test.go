@@ -1,0 +1,53 @@
+package access
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+
+// bindMount mounts source on target until the end of the test.
+func bindMount(t *testing.T, source, target string) {
+	t.Helper()
+	if err := unix.Mount(source, target, "", unix.MS_BIND, ""); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = harness.ForceUnmount(target) })
+}
+
+func TestTokensFileMountedOnItsOwnIsRefused(t *testing.T) {
+	t.Parallel()
+	root := filepath.Join(t.TempDir(), "a disk")
+	harness.NewSmallDisks(t).Mount(root, 256) // skips the test unless it may mount
+	at := func(name string) string { return filepath.Join(root, name) }
+
+	err := errors.Join(os.Mkdir(at("host"), 0o700), os.Mkdir(at("directory"), 0o700), os.Symlink("file", at("link")),
+		os.WriteFile(at("host/tokens"), []byte("- - read:\n"), 0o600), os.WriteFile(at("file"), nil, 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	bindMount(t, at("host"), at("directory"))
+	bindMount(t, at("host/tokens"), at("file"))
+
+	for name, wantRefused := range map[string]bool{"file": true, "link": true, "directory/tokens": false, "host/tokens": false} {
+		_, err := OpenSecurity(Settings{Tokens: at(name)}, time.Now, zap.NewNop())
+		if refused := err != nil && strings.Contains(err.Error(), "mount its directory"); refused != wantRefused {
+			t.Errorf("%s: error = %v, want a refusal: %t", name, err, wantRefused)
+		}
+		if got := isInMountTable(at(name)); got != wantRefused {
+			t.Errorf("isInMountTable(%s) = %t, want %t", name, got, wantRefused)
+		}
+		if _, err := OpenSecurity(Settings{Tokens: at(name), StaticTokens: true}, time.Now, zap.NewNop()); err != nil {
+			t.Errorf("%s with static tokens: %v", name, err)
+		}
+	}
+}

@@ -1,0 +1,6 @@
+//go:build !linux
+
+package access
+
+// isMountPoint returns false, since containers that mount single files run on Linux.
+func isMountPoint(string) bool { return false }
