@@ -26,13 +26,23 @@ const (
 type ReadIndexResponse struct {
 	OK          bool   // whether the peer was able to serve the request
 	Number      uint64 // echoed from the request
-	Term, Index uint64 // Index is only set on StreamIndex
+	Term, Index uint64 // on StreamTerm, only a leader sets Index
+
+	// Age is only set on StreamTerm, where Index may miss writes that were acknowledged less than this long
+	// before the request. It is at most MaxIndexAge, and is rounded up in transit.
+	Age time.Duration
 }
+
+// A response's first byte is zero unless it is OK, and otherwise one more than its age in units of ageUnit.
+const (
+	ageUnit     = 20 * time.Millisecond
+	MaxIndexAge = 254 * ageUnit
+)
 
 func (r ReadIndexResponse) encode() []byte {
 	b := make([]byte, 1, responseBytes)
 	if r.OK {
-		b[0] = 1
+		b[0] = byte(1 + (r.Age+ageUnit-1)/ageUnit)
 	}
 	for _, n := range []uint64{r.Number, r.Term, r.Index} {
 		b = binary.BigEndian.AppendUint64(b, n)
@@ -42,7 +52,10 @@ func (r ReadIndexResponse) encode() []byte {
 
 func decodeResponse(b []byte) ReadIndexResponse {
 	readUint64 := binary.BigEndian.Uint64
-	return ReadIndexResponse{OK: b[0] != 0, Number: readUint64(b[1:]), Term: readUint64(b[9:]), Index: readUint64(b[17:])}
+	return ReadIndexResponse{
+		OK: b[0] != 0, Number: readUint64(b[1:]), Term: readUint64(b[9:]), Index: readUint64(b[17:]),
+		Age: time.Duration(max(b[0], 1)-1) * ageUnit,
+	}
 }
 
 // withRawSyscalls wraps a plain TCP connection to make its system calls cheaper. Regular system

@@ -138,8 +138,13 @@ func (r *Reader) confirmLeadership() *Round {
 
 // HandleTermRequest responds with this node's current term. raft persists a new term, then exposes
 // it, and only then votes, so a node that has voted for another leader can never report the old
-// term.
+// term. The leader adds its latest proof.
 func (r *Reader) HandleTermRequest(string) peer.ReadIndexResponse {
+	if p, isLeader := r.leaderProof(); isLeader {
+		if age := time.Since(p.asOf); age <= peer.MaxIndexAge {
+			return peer.ReadIndexResponse{OK: true, Term: p.term, Index: p.index, Age: age}
+		}
+	}
 	return peer.ReadIndexResponse{OK: true, Term: r.Replica.Raft.CurrentTerm()}
 }
 

@@ -17,15 +17,24 @@ const maxUnansweredChecks = 3
 
 // reachability monitors whether this node can connect to the leader, as it must in order to serve
 // linearizable reads. Receiving appends doesn't prove that, because they arrive on connections
-// opened by the leader.
+// opened by the leader. The responses also carry proofs of freshness.
 type reachability struct {
 	reader            *Reader
 	client            *peer.ReadIndexClient
+	epoch             time.Time                     // a request's number is its send time, in nanoseconds since then
 	responded         atomic.Bool                   // set if the leader has responded since the last check
 	unreachableLeader atomic.Pointer[raft.ServerID] // the unreachable leader, if any
 }
 
-func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.responded.Store(true) }
+func (c *reachability) handleResponse(_ string, resp peer.ReadIndexResponse) {
+	c.responded.Store(true)
+
+	// Our log may come from a divergent history until we have an append from this leader; see follower.attempt.
+	if resp.Index != 0 && c.reader.PeerProgress.LastAppend().Term >= resp.Term {
+		sent := c.epoch.Add(time.Duration(resp.Number))
+		c.reader.submit(proof{resp.Term, resp.Index, sent.Add(-resp.Age)})
+	}
+}
 
 // run probes the leader until the node stops. An unanswered check only counts if an append has
 // arrived since the previous one. A leader that has hung or is starved of CPU is handled by an
@@ -38,7 +47,7 @@ func (c *reachability) run() {
 	var leader raft.ServerID
 	var previousAppend time.Time
 	unanswered := 0
-	for requestID := uint64(1); ; requestID++ {
+	for {
 		select {
 		case <-ticker.C:
 		case <-r.Ctx.Done():
@@ -62,7 +71,9 @@ func (c *reachability) run() {
 		}
 		if following {
 			c.client.CloseAllExcept(string(leader))
-			c.client.Send(string(leader), requestID)
+			c.client.Send(string(leader), uint64(time.Since(c.epoch)))
+		} else if p, isLeader := r.leaderProof(); isLeader {
+			r.submit(p)
 		}
 	}
 }

@@ -23,8 +23,8 @@ import (
 
 // A Reader waits until this node's state is recent enough for a read.
 //
-// It runs catchUp, pollCommitIndex and reachability.run in the background. While reads are in
-// flight, there is also a goroutine for each of the two kinds of round and for each peer
+// It runs catchUp, pollCommitIndex, applyProofs and reachability.run in the background. While reads
+// are in flight, there is also a goroutine for each of the two kinds of round and for each peer
 // connection.
 type Reader struct {
 	Config
@@ -36,6 +36,7 @@ type Reader struct {
 	follower     follower
 	reachability reachability
 	Freshness    freshness
+	proofs       chan proof // see applyProofs
 
 	QuorumRoundCount atomic.Uint64 // number of quorum rounds run, for metrics
 }
@@ -57,7 +58,7 @@ type Config struct {
 
 // New returns a Reader. Call Start to launch its goroutines.
 func New(cfg Config) *Reader {
-	r := &Reader{Config: cfg}
+	r := &Reader{Config: cfg, proofs: make(chan proof, 1)}
 
 	r.Leader.reader = r
 	r.Leader.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.Leader.handleResponse)
@@ -66,6 +67,7 @@ func New(cfg Config) *Reader {
 	r.follower.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamIndex, r.follower.handleResponse)
 
 	r.reachability.reader = r
+	r.reachability.epoch = clock.Now()
 	r.reachability.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout,
 		peer.StreamTerm, r.reachability.handleResponse)
 
@@ -78,6 +80,7 @@ func New(cfg Config) *Reader {
 func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
 	r.Tasks.Go(r.pollCommitIndex)
+	r.Tasks.Go(r.applyProofs)
 	r.Tasks.Go(r.reachability.run)
 }
 
@@ -165,33 +168,6 @@ func (r *Reader) pollCommitIndex() {
 		}
 		lastCommitAt = time.Now()
 	}
-}
-
-// freshness tracks the latest time at which this node's state is known to have included every
-// acknowledged write. Appends can't prove this, because they may have been sitting in a socket and
-// their sender may no longer be the leader.
-type freshness struct{ asOf atomic.Pointer[time.Time] } // nil until the node first catches up
-
-// advance moves the time forward and reports whether it was previously unset.
-func (f *freshness) advance(to time.Time) (first bool) {
-	for {
-		old := f.asOf.Load()
-		if old != nil && !to.After(*old) {
-			return false
-		}
-		if f.asOf.CompareAndSwap(old, &to) {
-			return old == nil
-		}
-	}
-}
-
-// HasCaughtUp reports whether the state has been up to date at any point since the node started.
-func (f *freshness) HasCaughtUp() bool { return f.asOf.Load() != nil }
-
-// HasWritesBefore reports whether the state includes every write acknowledged before t.
-func (f *freshness) HasWritesBefore(t time.Time) bool {
-	asOf := f.asOf.Load()
-	return asOf != nil && !asOf.Before(t)
 }
 
 // errNotConfirmed means that leadership could not be confirmed. Either there is no known leader,
