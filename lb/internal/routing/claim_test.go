@@ -12,6 +12,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 // play feeds r the result of a health check, such as "a=primary".
@@ -132,6 +133,40 @@ func TestOnlyNewClaimReplacesFrozenLeader(t *testing.T) {
 
 			if got := r.View().IsFrozenAndReplaced(r.backends[0], sentAt); got != want {
 				t.Errorf("%s: IsFrozenAndReplaced = %v, want %v", history, got, want)
+			}
+		})
+	}
+}
+
+// Each history lists the results of health checks. Those after the slash are repeated every second.
+func TestOnlyCurrentClaimsCauseWarning(t *testing.T) {
+	t.Parallel()
+	for history, want := range map[string]int{
+		"a=primary b=replica / a=primary b=primary":           1,
+		"a=primary b=replica / b=primary":                     0, // a is frozen, and its checks have yet to time out
+		"a=primary b=refused / b=primary":                     0, // and b has to wait for them
+		"a=primary b=replica b=primary / a=replica b=primary": 0,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := threeBackends()
+			cfg.Checks.PrimaryPath = healthcheck.PathPrimary
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel() // so that no ports are checked
+			core, logs := observer.New(zap.WarnLevel)
+			r := New(ctx, cfg, zap.New(core))
+
+			once, repeated, _ := strings.Cut(history, "/")
+			for event := range strings.FieldsSeq(once + strings.Repeat(repeated+" sweep ", 6)) {
+				<-time.After(300 * time.Millisecond)
+				if event == "sweep" {
+					r.sweep(time.Now())
+				} else {
+					r.play(event)
+				}
+			}
+
+			if got := logs.FilterMessageSnippet("several backends").Len(); got != want {
+				t.Errorf("%s: got %d warnings, want %d", history, got, want)
 			}
 		})
 	}
