@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +34,7 @@ type FSM struct {
 
 	BeforeApply atomic.Pointer[func()] // test hook for delaying ApplyBatch
 
+	loggedNames  sync.Map // name -> loggedName
 	attempts     attemptTracker
 	pendingViews map[uint64]*pendingView // keyed by log index; guarded by mu
 
@@ -119,15 +121,39 @@ func (f *FSM) applyLog(l *raft.Log) any {
 	return ApplyResult{Results: results, Start: f.appliedAt}
 }
 
-// CheckReadable returns an error if this version cannot decode the log entry. It must not be called
-// once raft is running.
-func (f *FSM) CheckReadable(l *raft.Log) error {
+// Preview returns an error if this version cannot decode the log entry, and notes what IsRemoved needs
+// to know about it. It must not be called once raft is running.
+func (f *FSM) Preview(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
 	}
-	err := f.decode(l)
-	clear(f.entry.Commands) // don't retain references to l.Data
-	return err
+	defer func() { clear(f.entry.Commands) }() // don't retain references to l.Data
+	if err := f.decode(l); err != nil {
+		return err
+	}
+
+	for i := range f.entry.Commands {
+		if c := &f.entry.Commands[i]; c.Op == kv.OpMemberName {
+			f.loggedNames.Store(string(c.Key), loggedName{l.Index, c.Allowed})
+		}
+	}
+	return nil
+}
+
+// A loggedName is the last decision about a member name in the log that the node started with.
+type loggedName struct {
+	index   uint64
+	allowed bool
+}
+
+// IsRemoved reports whether name has been removed and not added again. After a restart, it includes
+// entries that have not been applied yet, as raft's list of members does.
+func (f *FSM) IsRemoved(name string) bool {
+	if v, ok := f.loggedNames.Load(name); ok && v.(loggedName).index > f.Index.Load() {
+		return !v.(loggedName).allowed
+	}
+	allowed, decided := f.NameAllowed(name)
+	return decided && !allowed
 }
 
 func (f *FSM) decode(l *raft.Log) error {

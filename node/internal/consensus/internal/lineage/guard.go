@@ -36,6 +36,8 @@ type GuardConfig struct {
 	Timeout     time.Duration           // applies to each step of a discovery request
 	Ctx         context.Context         // cancelled when the node stops
 
+	// IsRemoved reports whether the cluster has removed a name and not added it again.
+	IsRemoved func(name string) bool
 	// SetWaitReason tells operators what this node is waiting for.
 	SetWaitReason func(string)
 }

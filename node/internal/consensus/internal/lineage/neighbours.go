@@ -59,8 +59,10 @@ func (g *Guard) resumedPredecessor() *membership.Neighbour {
 }
 
 func (g *Guard) viewpoint() membership.Viewpoint {
+	self := toNeighbour(g.Node.Describe())
 	return membership.Viewpoint{
-		Neighbour: toNeighbour(g.Node.Describe()),
+		Neighbour: self,
+		Removed:   slices.DeleteFunc(slices.Clone(self.Listed), func(name string) bool { return !g.IsRemoved(name) }),
 		Addr:      g.Local.Raft,
 		Ancestors: g.cfg.Dir.Identity().PredecessorIDs(),
 	}
@@ -98,6 +100,7 @@ func toNeighbour(resp peer.DiscoveryResponse) membership.Neighbour {
 		Origin:     cmp.Or(resp.Origin, resp.Cluster),
 		Generation: resp.Generation,
 		Listed:     resp.Names,
+		Future:     resp.FutureNames,
 		Members:    slices.Collect(maps.Values(resp.Members)),
 		Addrs:      resp.MemberAddrs,
 		HasLeader:  resp.IsLeader || resp.LeaderAddr != "",

@@ -26,7 +26,7 @@ func (g *Guard) isLookingForRivals() bool {
 	case <-g.rivalsKnown:
 		return false
 	default:
-		return g.viewpoint().IsMinority() // the member list can arrive during the first check
+		return g.viewpoint().MustLook() // the member list can arrive during the first check
 	}
 }
 
@@ -67,8 +67,9 @@ func (g *Guard) Run() {
 
 // check takes the node out of service if its cluster has a rival, and back into service if not.
 func (g *Guard) check() error {
-	if g.viewpoint().IsMinority() {
-		if rivals := g.look(); len(rivals) > 0 {
+	if g.viewpoint().MustLook() {
+		// The members may change while we wait for the answers.
+		if rivals := g.look(); len(rivals) > 0 && g.viewpoint().MustLook() {
 			g.cfg.Standing.Set(standing.Rival, rivalReason(g.cfg.Dir.Identity().Cluster, rivals[0]))
 			return nil
 		}

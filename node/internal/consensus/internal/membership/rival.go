@@ -8,6 +8,7 @@ type Neighbour struct {
 	Origin     string   // see datadir.Identity
 	Generation uint64   // see datadir.Identity
 	Listed     []string // names of the initial members in the node's settings
+	Future     []string // names that extend the pattern of Listed
 	Members    []string // names of the members in the node's log; empty while it is loading
 	Addrs      []string // Raft addresses of those members
 	HasLeader  bool
@@ -20,6 +21,7 @@ type Viewpoint struct {
 	Neighbour
 	Addr      string   // its Raft address
 	Ancestors []string // the clusters from which its data descends
+	Removed   []string // the names in Listed that its cluster has removed
 }
 
 // isOlder reports whether n belongs to an earlier generation of v's cluster.
@@ -32,18 +34,27 @@ func (v Viewpoint) fences(n Neighbour) bool {
 	return v.isOlder(n) && (slices.Contains(n.Members, v.Name) || slices.Contains(n.Addrs, v.Addr))
 }
 
-// IsMinority reports whether v's cluster lacks a majority of the initial members. It is false for a
-// node that has not received the member list yet.
-func (v Viewpoint) IsMinority() bool {
-	present := slices.DeleteFunc(slices.Clone(v.Listed), func(name string) bool { return !slices.Contains(v.Members, name) })
-	return len(v.Members) > 0 && len(present) < Majority(len(v.Listed))
+// MustLook reports whether v must look for rivals, because its cluster lacks a majority of the initial
+// members that it has not removed. A sole member that lists other nodes always must, because the
+// others may have formed a majority of their own. A node that is not a member yet cannot tell.
+func (v Viewpoint) MustLook() bool {
+	if !slices.Contains(v.Members, v.Name) {
+		return false
+	}
+	if len(v.Members) == 1 {
+		return !slices.Equal(v.Listed, v.Members)
+	}
+
+	expected := slices.DeleteFunc(slices.Clone(v.Listed), func(name string) bool { return slices.Contains(v.Removed, name) })
+	present := slices.DeleteFunc(slices.Clone(expected), func(name string) bool { return !slices.Contains(v.Members, name) })
+	return len(expected) > 0 && len(present) < Majority(len(expected))
 }
 
 // Rivals returns the nodes of other clusters that list v and could be accepting writes too. It
 // ignores predecessors. A cluster in known remains a rival while it has no leader.
 func (v Viewpoint) Rivals(others []Neighbour, known []Neighbour) (rivals []Neighbour) {
 	candidates := slices.DeleteFunc(slices.Clone(others), func(n Neighbour) bool {
-		listsUs := slices.Contains(n.Listed, v.Name) || slices.Contains(n.Members, v.Name)
+		listsUs := slices.Contains(slices.Concat(n.Listed, n.Future, n.Members), v.Name)
 		return n.Cluster == "" || n.Cluster == v.Cluster || n.Superseded || v.fences(n) || !listsUs
 	})
 

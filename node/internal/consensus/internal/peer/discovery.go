@@ -46,6 +46,8 @@ type DiscoveryResponse struct {
 	LedAt       uint64   `json:"led_at,omitempty"`       // see membership.Neighbour
 	MemberAddrs []string `json:"member_addrs,omitempty"` // Raft addresses of Members
 
+	FutureNames []string `json:"future_names,omitempty"` // names that extend the pattern of Names
+
 	JoinOnly      bool `json:"join_only,omitempty"` // see membership.Directory
 	InitRequested bool `json:"init,omitempty"`      // see membership.Directory
 

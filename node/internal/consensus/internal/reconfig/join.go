@@ -103,6 +103,9 @@ func (j *Joiner) Describe() peer.DiscoveryResponse {
 		JoinOnly:      j.JoinOnly,
 		InitRequested: j.initRequests.Load() > 0,
 	}
+	for _, m := range j.ListedNodes[j.InitialCount:] {
+		resp.FutureNames = append(resp.FutureNames, m.Name)
+	}
 	if len(own.Predecessors) > 0 {
 		resp.Origin = own.Origin().Cluster
 	}

@@ -205,6 +205,9 @@ func (r *Reconfigurer) makeNextChange(ctx context.Context) bool {
 	if !isLeader || r.isSteady(term) {
 		return false
 	}
+	if r.Standing.Check(standing.ApplyChange) != nil { // a stray copy could otherwise grow into a majority
+		return false
+	}
 
 	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
 	defer cancel()

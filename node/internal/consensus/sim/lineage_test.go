@@ -1,0 +1,207 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// These invariants concern several clusters, so the probe cannot check them. Scenarios do, once the
+// nodes have had time to find each other.
+const (
+	oneWriter    invariant = "two clusters that list and can reach each other never both keep acknowledging writes"
+	keepsServing invariant = "a cluster that changed its members properly never stops"
+)
+
+func (c *cluster) violated(inv invariant, format string, args ...any) {
+	c.invariants.mu.Lock()
+	defer c.invariants.mu.Unlock()
+	c.invariants.violated(inv, format, args...)
+}
+
+// checkOneWriter checks oneWriter for the running nodes.
+func (c *cluster) checkOneWriter() {
+	time.Sleep(quietPeriod)
+	ctx, cancel := context.WithTimeout(c.t.Context(), leaderLimit)
+	defer cancel()
+
+	var clusters []string
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, i := range c.running() {
+		wg.Go(func() {
+			if _, err := c.node(i).Do(ctx, engine.Write{Key: []byte("probe")}); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				clusters = append(clusters, c.node(i).Group.Cluster())
+			}
+		})
+	}
+	wg.Wait()
+
+	slices.Sort(clusters)
+	if clusters = slices.Compact(clusters); len(clusters) > 1 {
+		c.violated(oneWriter, "clusters %v did", clusters)
+	}
+}
+
+// checkKeptServing checks that each of the members accepts a write, and that none has ever gone out
+// of service.
+func (c *cluster) checkKeptServing(members ...int) {
+	for _, i := range members {
+		for _, fields := range c.logged("this node is out of service") {
+			if fields["node"] == nodeName(i) {
+				c.violated(keepsServing, "%s went out of service: %s", nodeName(i), fields["reason"])
+			}
+		}
+		if _, err := c.node(i).Do(c.t.Context(), engine.Write{Key: []byte("probe")}); err != nil {
+			c.violated(keepsServing, "%s rejected a write: %v", nodeName(i), err)
+		}
+	}
+}
+
+// A movingCluster starts on n1 to n3, and has hosts up to n8 to move to.
+type movingCluster struct {
+	*cluster
+	members, retired []int
+	backups          [][]byte // from before each change, and after the last
+	pattern          bool     // whether the settings say n{1..3} rather than listing every node
+}
+
+func runMoving(t *testing.T, name string, seed uint64, pattern bool, scenario func(*movingCluster)) {
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		tune := func(cfg *engine.Config) {
+			all := slices.Concat(cfg.InitialCluster, cfg.FutureMembers)
+			cfg.InitialCluster, cfg.FutureMembers = all[:3], nil
+			if pattern {
+				cfg.FutureMembers = all[3:]
+			}
+		}
+
+		simulateUnstarted(t, options{nodes: 7, seed: *firstSeed + seed, tune: tune}, func(c *cluster) {
+			c.start(0, 1, 2)
+			c.awaitReady(slowLimit, 0, 1, 2)
+			scenario(&movingCluster{cluster: c, members: []int{0, 1, 2}, pattern: pattern, backups: [][]byte{c.backup(0)}})
+		})
+	})
+}
+
+// grow adds the hosts in order. Without a pattern, it first lists each one in everybody's settings.
+func (m *movingCluster) grow(hosts ...int) {
+	for _, i := range hosts {
+		if !m.pattern {
+			listed := append(slices.Clone(m.hosts[0].config.InitialCluster), consensus.Member{Name: nodeName(i), Raft: hostAddr(i, raftPort)})
+			for _, h := range m.hosts {
+				h.config.InitialCluster = listed
+			}
+			m.must(m.node(m.members[0]).Group.AddMember(m.changeContext(), nodeName(i)))
+		}
+		m.start(i)
+		m.awaitReady(slowLimit, i)
+		m.members = append(m.members, i)
+	}
+}
+
+// retire removes the hosts' nodes and their data.
+func (m *movingCluster) retire(hosts ...int) {
+	for _, i := range hosts {
+		m.members = without(m.members, i)
+		m.retired = append(m.retired, i)
+		m.must(m.node(m.members[0]).Group.RemoveMember(m.changeContext(), nodeName(i)))
+		m.wipe(i)
+		m.awaitReady(slowLimit, m.members...)
+		m.backups = append(m.backups, m.backup(m.members[0]))
+	}
+}
+
+// startCopy restores a copy on host and starts it.
+func (c *cluster) startCopy(host int, saved []byte) {
+	c.logf("restore a copy on %s", nodeName(host))
+	c.wipe(host)
+	_, err := recovery.RestoreCopy(c.t.Context(), c.prepareProcess(host), bytes.NewReader(saved), nil)
+	c.must(err)
+	c.start(host)
+}
+
+// restart restarts the members together, so that none has applied its log when it looks for rivals.
+func (m *movingCluster) restart(hosts ...int) {
+	m.kill(hosts...)
+	m.start(hosts...)
+	m.awaitReady(slowLimit, m.members...)
+}
+
+func TestCopyOnRetiredNameCannotStopMovedCluster(t *testing.T) {
+	t.Parallel()
+	for _, pattern := range []bool{false, true} {
+		for moved := 2; moved <= 3; moved++ {
+			runMoving(t, fmt.Sprintf("pattern=%t,moved=%d", pattern, moved), 0, pattern, func(m *movingCluster) {
+				m.grow([]int{3, 4, 5}[:moved]...)
+				m.retire([]int{0, 1, 2}[:moved]...)
+
+				for _, saved := range [][]byte{m.backups[0], m.backups[moved]} {
+					m.startCopy(0, saved)
+					m.start(1) // it would give the copy a majority of the list
+					m.checkOneWriter()
+					m.restart(m.members...)
+					m.checkOneWriter()
+					m.checkKeptServing(m.members...)
+					m.wipe(0, 1)
+				}
+			})
+		}
+	}
+}
+
+func TestRecoveriesOnNodesThatJoinedLaterAreRivals(t *testing.T) {
+	t.Parallel()
+	for retired := range 4 {
+		runMoving(t, fmt.Sprint("retired=", retired), 0, true, func(m *movingCluster) {
+			m.grow(3, 4)
+			m.retire([]int{0, 1, 2}[:retired]...)
+			m.kill(m.members...)
+			m.recover(3)
+			m.recover(4)
+
+			if writers := m.startHammered(3, 4); len(writers) > 1 {
+				m.violated(oneWriter, "hosts %v did", writers)
+			}
+			m.checkOneWriter()
+		})
+	}
+}
+
+// A recovery must not inherit removals, or neither cluster would be a minority of anything.
+func TestRecoveriesThatGrewApartStopWhenTheyMeet(t *testing.T) {
+	t.Parallel()
+	runMoving(t, "pattern", 0, true, func(m *movingCluster) {
+		m.grow(3, 4)
+		m.retire(0, 1, 2)
+		m.kill(3, 4)
+		m.recover(3)
+		m.recover(4)
+
+		m.refuseBetween([]int{3, 5}, []int{4, 6})
+		m.start(3, 4, 5, 6)
+		m.awaitReady(slowLimit, 5, 6)
+		m.heal()
+		m.checkOneWriter()
+	})
+}
+
+func (c *cluster) refuseBetween(a, b []int) {
+	for _, i := range a {
+		c.refuse(i, b...)
+	}
+	for _, i := range b {
+		c.refuse(i, a...)
+	}
+}
