@@ -98,7 +98,17 @@ func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, err
 	if err := cmp.Or(g.Check(Leading), g.checkKeyShare(cmd)); err != nil {
 		return kv.Result{}, NotApplied(err)
 	}
+	if changesKeys(cmd) {
+		if err := g.lineage.BeforeActing(); err != nil {
+			return kv.Result{}, NotApplied(err)
+		}
+	}
 	return g.running.Load().proposer.Propose(ctx, cmd)
+}
+
+// changesKeys reports whether cmd is a client's request to change a key.
+func changesKeys(cmd *kv.Command) bool {
+	return cmd.Op.IsWrite() && (cmd.Txn == nil || len(cmd.Txn.Changes) > 0)
 }
 
 // checkKeyShare returns an error if this node is the leader and the client has used up its share of
@@ -127,8 +137,9 @@ var ErrHeld = errors.New("a transaction has a hold on the keys being written")
 // caller is responsible for finding the leader and retrying. A Batch is not safe for concurrent
 // use.
 type Batch struct {
-	group    *Group
-	commands batch.Commands
+	group       *Group
+	commands    batch.Commands
+	changesKeys bool // whether any of the commands does
 }
 
 // NewBatch returns an empty batch.
@@ -146,6 +157,7 @@ func (b *Batch) Add(cmd *kv.Command) error {
 	if !b.commands.Add(cmd, b.group.cfg.MaxEntryBytes) {
 		return ErrBatchFull
 	}
+	b.changesKeys = b.changesKeys || changesKeys(cmd)
 	return nil
 }
 
@@ -157,13 +169,24 @@ func (b *Batch) Len() int { return b.commands.Len() }
 // wraps either ErrNotApplied (for example, if Check(Leading) fails) or ErrOutcomeUnknown. Commit
 // leaves the batch empty and ready for reuse.
 func (b *Batch) Commit(ctx context.Context) ([]kv.Result, error) {
-	defer b.commands.Reset()
+	defer b.reset()
 	if err := b.group.Check(Leading); err != nil {
 		return nil, NotApplied(err)
 	}
+	if b.changesKeys {
+		if err := b.group.lineage.BeforeActing(); err != nil {
+			return nil, NotApplied(err)
+		}
+	}
+
 	ctx, cancel := b.group.withWriteTimeout(ctx)
 	defer cancel()
 	return b.group.running.Load().proposer.ProposeAll(ctx, &b.commands)
+}
+
+func (b *Batch) reset() {
+	b.commands.Reset()
+	b.changesKeys = false
 }
 
 // A KeyLock helps an optimistic transaction make progress on heavily contended keys. After a

@@ -205,3 +205,130 @@ func (c *cluster) refuseBetween(a, b []int) {
 		c.refuse(i, a...)
 	}
 }
+
+// Each schedule moves a cluster among stray copies, and ends with a disaster.
+func TestRandomSchedulesOfMovesAndRecoveries(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(max(4, *schedules/10)) {
+		runMoving(t, fmt.Sprint("seed=", *firstSeed+seed), seed, (*firstSeed+seed)%2 == 0, func(m *movingCluster) {
+			for next := range 1 + m.rng.IntN(4) {
+				m.grow(3 + next)
+				m.retire(m.pick(m.members))
+				m.startCopy(m.pick(m.retired), m.backups[m.rng.IntN(len(m.backups))])
+				m.restart(m.members[m.rng.IntN(4):]...)
+				m.checkOneWriter()
+				m.checkKeptServing(m.members...)
+				m.wipe(m.retired...)
+			}
+
+			m.kill(m.members...)
+			first := m.pick(m.members)
+			others := without(m.members, first)
+			m.recover(first)
+			if m.rng.IntN(2) == 0 {
+				m.recover(m.pick(others))
+				m.start(m.members...)
+				m.checkOneWriter()
+				return
+			}
+
+			m.runIdle(first)
+			m.start(others...)
+			m.awaitReady(slowLimit, others...)
+			m.mustYield(first)
+			m.checkKeptServing(others...)
+		})
+	}
+}
+
+// runIdle runs a recovered node for a while without a client's write.
+func (c *cluster) runIdle(host int) {
+	c.start(host)
+	c.awaitReady(slowLimit, host)
+	time.Sleep(quietPeriod)
+	c.kill(host)
+}
+
+func TestIdleSuccessorYieldsAtEveryStart(t *testing.T) {
+	t.Parallel()
+	resume := func(c *cluster) {
+		c.start(0, 1)
+		c.put(0, "late", []byte("v"))
+		c.mustYield(2)
+		c.wantValue(1, "late", "v")
+	}
+
+	run(t, "it served reads, sessions and expiry", options{}, func(c *cluster) {
+		_, err := c.node(2).Do(c.t.Context(), engine.Write{Key: []byte("brief"), TTL: 5 * time.Second})
+		c.must(err)
+		old := c.node(2).Group.Cluster()
+		c.kill(0, 1, 2)
+		c.recover(2)
+
+		for _, stop := range []func(){func() { c.must(c.stop(2)) }, func() { c.kill(2) }} {
+			c.start(2)
+			c.awaitReady(slowLimit, 2)
+			_, err = c.node(2).OpenSession(c.t.Context())
+			c.must(err)
+			c.await(slowLimit, "the key to expire", func() bool {
+				return c.node(2).Status().Keys == 1 // only "probe" is left
+			})
+			if after := c.node(2).Group.Report().After; !slices.Equal(after, []string{old}) {
+				c.t.Errorf("balancers are told that the running node succeeds %q, want %q", after, old)
+			}
+			stop()
+		}
+		resume(c)
+	})
+
+	run(t, "it no longer lists the others", options{}, func(c *cluster) {
+		c.kill(0, 1, 2)
+		c.recover(2)
+		cfg := &c.hosts[2].config
+		cfg.InitialCluster = cfg.InitialCluster[2:]
+		c.runIdle(2)
+		resume(c)
+	})
+
+	run(t, "it was recovered twice", options{}, func(c *cluster) {
+		c.kill(0, 1, 2)
+		c.recover(2)
+		cfg := &c.hosts[2].config
+		cfg.InitialCluster = cfg.InitialCluster[2:]
+		c.runIdle(2)
+		c.recover(2)
+		resume(c)
+	})
+}
+
+func TestSuccessorThatHasActedNeverYields(t *testing.T) {
+	t.Parallel()
+	for name, act := range map[string]func(*cluster){
+		"write":         func(c *cluster) { c.put(0, "a", []byte("v")) },
+		"batched write": func(c *cluster) { c.must(writeAsLeader(c.node(0), engine.Write{Key: []byte("a")})) },
+		"admitted a member": func(c *cluster) {
+			c.start(c.spareHost())
+			c.awaitPrecisely(joinLimit, "the admission", func() bool { return len(c.node(0).Group.Report().Members) > 1 })
+			c.kill(c.spareHost())
+		},
+		"fenced a node": func(c *cluster) {
+			c.start(4)
+			c.awaitFence(4)
+			c.kill(4)
+		},
+	} {
+		run(t, name, options{nodes: 5}, func(c *cluster) {
+			c.kill(c.initialMembers()...)
+			c.recover(0)
+			c.start(0)
+			c.awaitReady(slowLimit, 0)
+			act(c)
+			c.kill(0)
+
+			c.start(1, 2, 3)
+			c.put(1, "late", []byte("v"))
+			c.start(0)
+			c.awaitFence(1, 2, 3)
+		})
+	}
+}

@@ -70,8 +70,8 @@ func (g *Guard) BeforeServing() error {
 	return g.yieldToPredecessor()
 }
 
-// yieldToPredecessor rejects the data directory of a restored or recovered cluster that has never
-// served, if the cluster that it would replace has resumed.
+// yieldToPredecessor rejects the data directory of a restored or recovered cluster that has not acted
+// yet (see BeforeActing), if the cluster that it would replace has resumed.
 func (g *Guard) yieldToPredecessor() error {
 	if !g.cfg.Dir.Identity().Unserved {
 		return nil

@@ -9,23 +9,30 @@ package lineage
 
 import (
 	"cmp"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"go.uber.org/zap"
 )
 
-// A Record holds the fence and the refusal that are stored in a data directory, and remembers when
-// the cluster last had a leader. Its methods are safe for concurrent use.
+// A Record holds what a data directory stores about its lineage: the fence, the refusal and whether
+// it may still yield. It also remembers when the cluster last had a leader.
+// Its methods are safe for concurrent use.
 type Record struct {
 	cfg        RecordConfig
 	fence      atomic.Pointer[Fence] // set if the cluster has been superseded
 	ledAt      atomic.Uint64
 	rejectOnce sync.Once
+
+	mayYield atomic.Bool // see BeforeActing
+	mu       sync.Mutex  // held while BeforeActing writes
+	closed   bool
 }
 
 // RecordConfig configures a Record.
@@ -45,14 +52,59 @@ func OpenRecord(cfg RecordConfig) (*Record, error) {
 		return nil, err
 	}
 
+	// An idle successor starts over, so that balancers don't hear of its lineage before it has asked
+	// its predecessor.
+	if err := cfg.Dir.Update(func(i *datadir.Identity) { i.Unserved = i.Unserved || i.Idle }); err != nil {
+		return nil, err
+	}
+
 	r := &Record{cfg: cfg}
+	r.mayYield.Store(cfg.Dir.Identity().Unserved)
 	r.fence.Store(f)
 	cfg.Standing.When(standing.Fenced, "", r.IsFenced)
 	return r, nil
 }
 
-// Close waits for any concurrent Reject to finish writing, and turns later calls into no-ops.
-func (r *Record) Close() { r.rejectOnce.Do(func() {}) }
+// Close waits for any concurrent Reject or BeforeActing to finish writing, and keeps later calls from
+// writing.
+func (r *Record) Close() {
+	r.rejectOnce.Do(func() {})
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closed = true
+}
+
+// markServed lets a successor report its lineage to balancers for the rest of this run.
+func (r *Record) markServed() error {
+	return r.cfg.Dir.Update(func(i *datadir.Identity) {
+		i.Idle = i.Idle || i.Unserved
+		i.Unserved = false
+	})
+}
+
+// BeforeActing durably records that a successor must never yield to its predecessor again. It must
+// succeed before the node logs a client's write, admits a member or proves its succession. Only the
+// first call on a successor writes anything. If that fails, the node stops.
+func (r *Record) BeforeActing() error {
+	if !r.mayYield.Load() {
+		return nil
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return outcome.ErrClosed
+	}
+
+	err := r.cfg.Dir.Update(func(i *datadir.Identity) { i.Unserved, i.Idle, i.Abandoned = false, false, nil })
+	if err != nil {
+		r.cfg.Fail(err)
+		return fmt.Errorf("%w: %w", outcome.ErrClosed, err)
+	}
+	r.mayYield.Store(false)
+	return nil
+}
 
 // IsFenced reports whether the node's cluster has been superseded.
 func (r *Record) IsFenced() bool { return r.fence.Load() != nil }

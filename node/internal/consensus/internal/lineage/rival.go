@@ -9,7 +9,6 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
-	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
 const (
@@ -78,7 +77,7 @@ func (g *Guard) check() error {
 		return context.Cause(g.Ctx)
 	}
 
-	if err := g.cfg.Dir.Update((*datadir.Identity).MarkServed); err != nil {
+	if err := g.markServed(); err != nil {
 		return err
 	}
 	g.cfg.Standing.Set(standing.Rival, "")

@@ -159,6 +159,9 @@ func (p *Port) successorFor(h Hello, identity datadir.Identity) *Succession {
 	if h.Origin != identity.Origin().Cluster || h.Generation >= identity.Generation {
 		return nil
 	}
+	if p.BeforeSuccession != nil && p.BeforeSuccession() != nil {
+		return nil
+	}
 
 	s := &Succession{Cluster: identity.Cluster}
 	for _, predecessor := range identity.Predecessors {

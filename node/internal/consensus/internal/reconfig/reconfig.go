@@ -271,6 +271,11 @@ func (r *Reconfigurer) change(ctx context.Context, decide func(membership.State)
 	if err != nil || change.Action == membership.None {
 		return change, err
 	}
+	if change.Server.ID != r.Joiner.Local.ID { // a sole member can only be admitting another
+		if err := r.Joiner.Lineage.BeforeActing(); err != nil {
+			return change, err
+		}
+	}
 	if err := r.commit(ctx, change); err != nil {
 		return change, err
 	}
