@@ -46,7 +46,8 @@ func (g *Group) Members() healthcheck.Membership {
 // follow its progress. AddMember can be called on any node.
 //
 // The error wraps ErrNotLeader if ctx is done before a leader is found, or ErrOutcomeUnknown if the
-// change may still take effect. Use ChangeCode to distinguish between errors.
+// change may still take effect. Use ChangeCode to distinguish between errors. The code is
+// lists_only_itself if the sole member would create a second cluster after losing its data.
 func (g *Group) AddMember(ctx context.Context, name string) error {
 	if err := validate.Name(name); err != nil {
 		return err

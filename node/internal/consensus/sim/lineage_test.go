@@ -332,3 +332,61 @@ func TestSuccessorThatHasActedNeverYields(t *testing.T) {
 		})
 	}
 }
+
+func onlySpareListsBoth(cfg *engine.Config) {
+	cfg.InitialClusterState = ""
+	if cfg.Name == "n2" {
+		cfg.InitialCluster = slices.Concat(cfg.InitialCluster, cfg.FutureMembers)
+	}
+	cfg.FutureMembers = nil
+}
+
+func TestSoleMemberThatListsOnlyItselfRefusesAdd(t *testing.T) {
+	t.Parallel()
+	for name, fix := range map[string]func(*engine.Config, consensus.Member){
+		"existing": func(cfg *engine.Config, _ consensus.Member) { cfg.InitialClusterState = consensus.StateExisting },
+		"listed": func(cfg *engine.Config, n2 consensus.Member) {
+			cfg.InitialCluster = append(cfg.InitialCluster[:1:1], n2)
+		},
+	} {
+		run(t, name, options{nodes: 1, tune: onlySpareListsBoth}, func(c *cluster) {
+			c.wantCode(c.node(0).Group.AddMember(c.changeContext(), "n2"), "lists_only_itself", "initial_cluster_state")
+
+			c.kill(0)
+			fix(&c.hosts[0].config, c.hosts[1].config.InitialCluster[1])
+			c.start(0)
+			c.must(c.node(0).Group.AddMember(c.changeContext(), "n2"))
+			c.start(1)
+			c.awaitVoter(slowLimit, 1)
+
+			c.wipe(0)
+			c.kill(1)
+			c.start(0)
+			c.mustStayEmpty(0)
+		})
+	}
+}
+
+// A cluster that has grown anyway must be able to replace its members.
+func TestMemberRejoinsSoleMemberThatListsOnlyItself(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{nodes: 1, tune: onlySpareListsBoth}, func(c *cluster) {
+		c.kill(0)
+		c.hosts[0].config.InitialClusterState = consensus.StateExisting
+		c.start(0)
+		c.must(c.node(0).Group.AddMember(c.changeContext(), "n2"))
+		c.start(1)
+		c.awaitVoter(slowLimit, 1)
+
+		c.kill(0)
+		c.hosts[0].config.InitialClusterState = ""
+		c.start(0)
+		c.awaitReady(slowLimit, 0, 1)
+		c.must(c.node(0).Group.RemoveMember(c.changeContext(), "n2"))
+		c.wipe(1)
+
+		c.must(c.node(0).Group.AddMember(c.changeContext(), "n2"))
+		c.start(1)
+		c.awaitVoter(slowLimit, 1)
+	})
+}
