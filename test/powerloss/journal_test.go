@@ -2,9 +2,16 @@ package powerloss
 
 import (
 	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
+
+	"github.com/dengine/dengine/internal/files/durable"
 )
 
 // These scenarios cut the power while the log's journal is being emptied or started.
@@ -22,21 +29,20 @@ func truncation(c *cluster) {
 	c.startAndCheck(others...)
 
 	c.started[leader] = true
-	c.freezeAt(endRewind, 30, []node{leader}, func() { leader.Signal(syscall.SIGCONT) })
+	c.freezeAt([]string{logWrite, endRewind}[c.rng.IntN(2)], 30, []node{leader}, func() { leader.Signal(syscall.SIGCONT) })
 	c.cutAndCheck(leader)
 }
 
-// cutDuringStop cuts the power while a node is stopping and returning its directory to format 5.
+// cutDuringStop cuts the power while a node is stopping.
 func cutDuringStop(c *cluster) {
 	c.startSmallWrites()
 	nodes := c.shuffled()
 	p := nodes[0]
 
 	delete(c.started, p)
-	c.freezeAt(logWrite, 20, []node{p}, func() { p.Signal(syscall.SIGTERM) })
+	c.freezeAt(endRewind, 2, []node{p}, func() { p.Signal(syscall.SIGTERM) })
 	c.cut(nodes...)
 
-	c.removeJournalInFormat5(p)
 	c.startAndCheck(nodes[:2]...)
 	c.startAndCheck(nodes...)
 }
@@ -46,28 +52,36 @@ func cutDuringUpgrade(c *cluster) {
 	c.startSmallWrites()
 	nodes := c.shuffled()
 	p := nodes[0]
-
-	delete(c.started, p)
-	p.Stop()
-	if !c.removeJournalInFormat5(p) {
-		c.t.Fatalf("%s did not leave format 5 when it stopped", p.Name)
-	}
-
-	c.freezeAt(`^create .*log\.journal`, 30, []node{p}, func() { c.start(p) })
 	c.cut(nodes...)
 
-	c.removeJournalInFormat5(p)
+	// A node empties its journal when it starts, and on its own, it has nothing more to append.
+	c.start(p)
+	c.waitFor(p.Name+" to load its log", func() bool { return strings.Contains(p.RunLog(), "node is up") && c.report(p).Term > 0 })
+	delete(c.started, p)
+	p.Stop()
+	p.SwapData(convertToFormat5)
+
+	c.freezeAt(`^create .*log\.journal`, 30, []node{p}, func() { c.start(p) })
+	c.cut(p)
+
 	c.startAndCheck(nodes[:2]...)
 	c.startAndCheck(nodes...)
 }
 
-// removeJournalInFormat5 deletes p's journal if its directory has format 5, and reports whether it has.
-// Version 0.1.0 would open such a directory and ignore the journal, so nothing may depend on it.
-func (c *cluster) removeJournalInFormat5(p node) bool {
-	if !bytes.Contains(nodeDisk(p).Contents(filepath.Join(p.Dir, "node.json")), []byte(`"format": 5`)) {
-		return false
+// convertToFormat5 removes the journal, which must be empty, from a data directory.
+func convertToFormat5(dir string) error {
+	path := filepath.Join(dir, "node.json")
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	var file struct{ Data json.RawMessage }
+	var compact bytes.Buffer
+	if err := errors.Join(json.Unmarshal(text, &file), json.Compact(&compact, file.Data)); err != nil {
+		return err
 	}
 
-	p.SwapData(func(dir string) error { return os.RemoveAll(filepath.Join(dir, "log.journal")) })
-	return true
+	identity := bytes.Replace(compact.Bytes(), []byte(`"format":6`), []byte(`"format":5`), 1)
+	text = fmt.Appendf(nil, `{"crc32c":"%08x","data":%s}`, crc32.Checksum(identity, crc32.MakeTable(crc32.Castagnoli)), identity)
+	return errors.Join(durable.WriteFile(path, text, 0o600), os.Remove(filepath.Join(dir, "log.journal")), durable.SyncDir(dir))
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -15,11 +16,13 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/google/go-cmp/cmp"
 )
 
 // pipeThrough runs dengine-node in an empty directory with the given stdin and returns its stdout.
@@ -297,4 +300,70 @@ func TestRestorePrintsFullPath(t *testing.T) {
 	if want := regexp.MustCompile(` in /\S+/data, restored`); !want.MatchString(out) {
 		t.Errorf("output = %q, want a match for %q", out, want)
 	}
+}
+
+// An operator compares the survivors by declining recover on each, often as root.
+func TestDeclinedRecoverChangesNoFile(t *testing.T) {
+	n := newSingleNode(t)
+	mustPipeThrough(t, `{"key":"a","value":"1"}`, append([]string{"restore"}, n.flags...)...)
+	endPath := filepath.Join(n.dir, "log.end")
+	laggingEnd := harness.ReadDir(t, n.dir)["log.end"]
+	t.Run("run the node", func(t *testing.T) {
+		n.start(t)
+		mustPipeThrough(t, "", "kv", "put", "--at", n.dir, "b", "2")
+	})
+
+	// Leave everything that a start would clean up after a power failure.
+	if err := os.WriteFile(endPath, laggingEnd.Data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"snapshots/1-2-1700000000000.tmp", ".dengine-successor", "raft.db.shorter"} {
+		if err := os.Mkdir(filepath.Join(n.dir, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	before := modificationTimes(t, n.dir)
+	var out strings.Builder
+	err := run(t.Context(), append([]string{"dengine-node", "recover"}, n.flags...), &out, io.Discard, nil)
+
+	checkError(t, "recover", err, "nothing was changed")
+	checkOutput(t, "recover", out.String(), "has 2 keys")
+	if diff := cmp.Diff(before, modificationTimes(t, n.dir)); diff != "" {
+		t.Errorf("modification times (-before +after):\n%s", diff)
+	}
+}
+
+// modificationTimes returns when dir and everything in it but the lock file were last modified.
+func modificationTimes(t *testing.T, dir string) map[string]time.Time {
+	t.Helper()
+	times := make(map[string]time.Time)
+	err := filepath.Walk(dir, func(path string, info os.FileInfo, err error) error {
+		if err == nil && info.Name() != "LOCK" {
+			times[path] = info.ModTime()
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return times
+}
+
+func TestOnlyConfirmedRecoverFinishesInterruptedOne(t *testing.T) {
+	n := newSingleNode(t)
+	mustPipeThrough(t, `{"key":"a","value":"1"}`, append([]string{"restore"}, n.flags...)...)
+	successor := filepath.Join(n.dir, "successor")
+	if err := errors.Join(os.Mkdir(successor, 0o700), os.Rename(filepath.Join(n.dir, "node.json"), filepath.Join(successor, "node.json"))); err != nil {
+		t.Fatal(err)
+	}
+
+	before := modificationTimes(t, n.dir)
+	err := run(t.Context(), append([]string{"dengine-node", "recover"}, n.flags...), io.Discard, io.Discard, nil)
+	checkError(t, "recover", err, "start the node to finish it")
+	if diff := cmp.Diff(before, modificationTimes(t, n.dir)); diff != "" {
+		t.Errorf("modification times (-before +after):\n%s", diff)
+	}
+
+	checkOutput(t, "recover --yes", mustPipeThrough(t, "", append([]string{"recover", "--yes"}, n.flags...)...), "has 1 key")
 }

@@ -53,7 +53,7 @@ func writeStoredData(t *testing.T, base string) {
 		return err
 	})
 
-	// Copy n1's directory while it is idle, since stopping would empty its journal.
+	// Copy n1's directory while it is idle, as a crash would leave it.
 	failOn(t, os.Remove(filepath.Join(c.Configs[0].DataDir, "admin.sock")))
 	failOn(t, os.Remove(filepath.Join(c.Configs[0].DataDir, "kv.sock")))
 	failOn(t, os.CopyFS(filepath.Join(dir, storedRecovered), os.DirFS(c.Configs[0].DataDir)))

@@ -2,14 +2,13 @@ package datadir
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/dengine/dengine/internal/files/durable"
 )
 
-// Format versions of the entire directory. It has journalFormat while the log's journal may hold
-// entries, because a version that only knows identityFormat would start without them.
+// Format versions of the entire directory. It has identityFormat until its log first gets a journal,
+// and journalFormat from then on.
 const (
 	identityFormat = 5
 	journalFormat  = 6
@@ -21,28 +20,13 @@ const logStore = "bolt"
 // Journaled reports whether the log's journal may hold entries.
 func (i Identity) Journaled() bool { return i.Format == journalFormat }
 
-// SetJournaled records whether the log's journal may hold entries, and waits for the result to reach
+// MarkJournaled records that the log's journal may hold entries, and waits for the result to reach
 // the disk.
-func (d *Dir) SetJournaled(journaled bool) error {
-	if journaled && d.Identity().Journaled() {
+func (d *Dir) MarkJournaled() error {
+	if d.Identity().Journaled() {
 		return durable.SyncDir(d.Path) // the run that set the format may have been killed before this
 	}
-
-	// A node that is stopping must not write to a directory that has been swapped for its own, or
-	// that it has already unlocked because the disk was too slow.
-	held, err := d.lock.Stat()
-	if err != nil {
-		return err
-	}
-	if found, err := os.Stat(d.File(lockFile)); err != nil || !os.SameFile(held, found) {
-		return fmt.Errorf("data directory %s has been moved or replaced", d.Path)
-	}
-
-	format := identityFormat
-	if journaled {
-		format = journalFormat
-	}
-	return d.Update(func(i *Identity) { i.Format = format })
+	return d.Update(func(i *Identity) { i.Format = journalFormat })
 }
 
 // checkFormat returns an error with instructions if the data directory has an unknown format or log

@@ -59,33 +59,13 @@ func (l *Log) loadEpoch() error {
 	})
 }
 
-// setEpoch empties the journal. It checkpoints the entries, and then replaces the epoch with e. The
-// caller must hold appendMu.
+// setEpoch replaces the epoch with e, which cancels the journal's records, so they must have been
+// checkpointed. The caller must hold appendMu and boltMu.
 func (l *Log) setEpoch(e epoch) error {
-	if err := l.Checkpoint(); err != nil {
-		return err
-	}
-	if e == l.epoch {
-		return nil
-	}
-
 	if err := l.update(func() error { return l.bolt.Set([]byte(keyEpoch), e.encode()) }); err != nil {
 		return err
 	}
 	l.epoch = e
-	l.epochUsed = false
-	return nil
-}
-
-// cancelRecords makes sure that none of the journal's records can be replayed. The caller must hold
-// appendMu.
-func (l *Log) cancelRecords() error {
-	switch {
-	case l.journal == nil:
-		return l.setEpoch(noEpoch)
-	case l.epochUsed:
-		return l.setEpoch(newEpoch())
-	}
 	return nil
 }
 
@@ -110,62 +90,46 @@ func (l *Log) replayJournal() error {
 	}
 	logs, err := replay(journal, l.epoch, last)
 	if err != nil {
-		return datadir.Damaged(l.dir.Path, l.Paths(), err)
+		return datadir.Damaged(l.dir.Path, l.paths(), err)
 	}
 	if len(logs) == 0 {
 		return nil
 	}
 
-	// Version 0.1.0 may have truncated the log in the meantime, without replacing the epoch.
-	if !journaled {
+	if !journaled { // node.json is an older copy
 		return datadir.Damaged(l.dir.Path, path, errors.New("it holds entries, but the format in node.json says that it is empty"))
 	}
 	l.tail.add(logs, recordBytes(logs))
 	return nil
 }
 
-// StartJournal makes later appends use the journal. Until StopJournal, the directory has a format
-// that version 0.1.0 refuses. Call it after the log has been verified.
-func (l *Log) StartJournal() error {
+// StartJournal makes later appends use the journal. If there is none yet, and creating it would leave
+// less than reserve bytes free, the error is ENOSPC and the log works without it. Call it once, after
+// the log has been verified.
+func (l *Log) StartJournal(reserve uint64) error {
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()
+	l.boltMu.Lock()
+	defer l.boltMu.Unlock()
 
-	f, err := openJournal(l.dir.File(journalFileName))
+	f, err := openJournal(l.dir.File(journalFileName), reserve)
 	if err != nil {
 		return err
+	}
+	if err := l.checkpoint(); err != nil {
+		return errors.Join(err, f.Close())
 	}
 	if err := l.setEpoch(newEpoch()); err != nil {
 		return errors.Join(err, f.Close())
 	}
-	if err := l.dir.SetJournaled(true); err != nil {
+	if err := l.dir.MarkJournaled(); err != nil {
 		return errors.Join(err, f.Close())
 	}
 
 	l.journal = f
 	l.tail.open.Store(true)
+	l.startBackgroundWrites()
 	return nil
-}
-
-// HasJournal reports whether StopJournal has anything to do.
-func (l *Log) HasJournal() bool {
-	l.appendMu.Lock()
-	defer l.appendMu.Unlock()
-	return l.epoch != noEpoch || l.dir.Identity().Journaled()
-}
-
-// StopJournal empties the journal, whether this run or an earlier one wrote it, and gives the
-// directory the format that version 0.1.0 can open. Call it after the log has been verified.
-func (l *Log) StopJournal() error {
-	l.appendMu.Lock()
-	defer l.appendMu.Unlock()
-
-	if err := l.closeJournal(); err != nil {
-		return err
-	}
-	if err := l.setEpoch(noEpoch); err != nil {
-		return err
-	}
-	return l.dir.SetJournaled(false)
 }
 
 // closeJournal makes later appends bypass the journal. The caller must hold appendMu.

@@ -9,7 +9,9 @@ import (
 	"hash/crc32"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/disk"
@@ -22,8 +24,8 @@ import (
 // journalFileName is the journal's file name within the data directory.
 const journalFileName = datadir.JournalFile
 
-// JournalBytes is the size of the journal's file.
-const JournalBytes = 2 << 20
+// journalBytes is the size of the journal's file.
+const journalBytes = 2 << 20
 
 const (
 	// blockBytes is the alignment of records. It is the largest sector size of common disks.
@@ -39,11 +41,11 @@ const (
 	entryFixedBytes = 8 + 8 + 1 + 4 + 4
 )
 
-// recordBytes returns the space that a record of logs takes, once their checksums have been added.
+// recordBytes returns the space that a record of logs takes, whose checksums have been added.
 func recordBytes(logs []*raft.Log) int64 {
 	n := int64(entriesOffset)
 	for _, entry := range logs {
-		n += int64(entryFixedBytes + len(entry.Data) + len(entry.Extensions) + checksumBytes)
+		n += int64(entryFixedBytes + len(entry.Data) + len(entry.Extensions))
 	}
 	return (n + blockBytes - 1) / blockBytes * blockBytes
 }
@@ -160,20 +162,24 @@ func readJournal(path string) ([]byte, error) {
 		return nil, err
 	}
 
-	b := make([]byte, JournalBytes)
+	b := make([]byte, journalBytes)
 	if n, err := f.ReadAt(b, 0); errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("the file has %d bytes instead of %d", n, JournalBytes)
+		return nil, fmt.Errorf("the file has %d bytes instead of %d", n, journalBytes)
 	} else if err != nil {
 		return nil, err
 	}
 	return b, nil
 }
 
-// openJournal opens the journal at path for writing, and creates it unless it is complete. The file
-// is filled with zeros rather than just allocated, so that an append changes no metadata.
-func openJournal(path string) (*os.File, error) {
-	if info, err := os.Stat(path); err != nil || info.Size() < JournalBytes {
-		if err := disk.Replace(path, make([]byte, JournalBytes)); err != nil {
+// openJournal opens the journal at path for writing, and creates it unless it is complete. It
+// returns ENOSPC if that would leave less than reserve bytes free. The file is filled with zeros rather
+// than just allocated, so that an append changes no metadata.
+func openJournal(path string, reserve uint64) (*os.File, error) {
+	if info, err := os.Stat(path); err != nil || info.Size() < journalBytes {
+		if disk.Free(filepath.Dir(path)) < reserve+journalBytes {
+			return nil, syscall.ENOSPC
+		}
+		if err := disk.Replace(path, make([]byte, journalBytes)); err != nil {
 			return nil, err
 		}
 	}

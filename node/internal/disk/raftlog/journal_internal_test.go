@@ -6,6 +6,8 @@ import (
 	"errors"
 	"hash/crc32"
 	"slices"
+	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -84,14 +86,14 @@ func TestDamagedEpochIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := openDir(t)
 	log := openLog(t, dir)
-	must(t, log.StartJournal())
+	must(t, log.StartJournal(0))
 
 	stored := log.epoch.encode()
 	stored[0] ^= 1
 	must(t, log.bolt.Set([]byte(keyEpoch), stored))
 	must(t, log.Close())
 
-	if _, err := Open(dir); !errors.Is(err, datadir.ErrDamaged) {
+	if _, err := Open(dir, Options{}); !errors.Is(err, datadir.ErrDamaged) {
 		t.Errorf("Open returned %v, want ErrDamaged", err)
 	}
 }
@@ -99,9 +101,9 @@ func TestDamagedEpochIsRefused(t *testing.T) {
 // Entries move from the journal to raft-boltdb while they are being read and more are being appended.
 func TestEntriesStayReadableDuringCheckpoints(t *testing.T) {
 	t.Parallel()
-	const count = 2 * JournalBytes / blockBytes
+	const count = 2 * journalBytes / blockBytes
 	log := openTestLog(t)
-	must(t, log.StartJournal())
+	must(t, log.StartJournal(0))
 	must(t, log.StoreLogs(entries(1, 1)))
 
 	appended := make(chan error, 1)
@@ -116,7 +118,7 @@ func TestEntriesStayReadableDuringCheckpoints(t *testing.T) {
 		}()
 		return result
 	}
-	checkpointed := repeat(log.Checkpoint)
+	checkpointed := repeat(func() error { return log.transactInBackground(opCheckpoint, log.checkpoint) })
 	var seen uint64
 	read := repeat(func() error {
 		last, err := log.LastIndex()
@@ -153,4 +155,50 @@ func readAll(t *testing.T, log *Log) (logs []*raft.Log) {
 		logs = append(logs, entry)
 	}
 	return logs
+}
+
+func TestOnlyNewJournalNeedsFreeSpace(t *testing.T) {
+	t.Parallel()
+	const moreThanAnyDisk = 1 << 62
+	dir := openDir(t)
+	log := openLog(t, dir)
+	if err := log.StartJournal(moreThanAnyDisk); !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("StartJournal on a full disk returned %v, want ENOSPC", err)
+	}
+	must(t, log.StoreLogs(entries(1, 1)))
+	must(t, log.StartJournal(0))
+	must(t, log.Close())
+
+	log = openLog(t, dir)
+	must(t, log.StartJournal(moreThanAnyDisk))
+	must(t, log.StoreLogs(entries(2, 2)))
+	if log.JournaledBytes() == 0 {
+		t.Error("the append bypassed the existing journal")
+	}
+}
+
+// A compaction can be waiting for its turn while a truncation makes its last entry the log's last.
+func TestLateCompactionSparesEntryThatJournalContinues(t *testing.T) {
+	t.Parallel()
+	dir := openDir(t)
+	var log *Log
+	var overtake sync.Once
+	log, err := Open(dir, Options{Run: func(w Write, do func() error) error {
+		if w.Background && w.Op == opDelete {
+			overtake.Do(func() {
+				must(t, log.DeleteRange(4, 5))
+				must(t, log.StoreLogs(entries(4, 4)))
+			})
+		}
+		return run(w, do)
+	}})
+	must(t, err)
+	must(t, log.StartJournal(0))
+	must(t, log.StoreLogs(entries(1, 5)))
+	must(t, log.DeleteRange(1, 3))
+	must(t, log.Close())
+
+	if diff := cmp.Diff(entries(4, 4), readAll(t, openLog(t, dir))); diff != "" {
+		t.Errorf("log after a restart (-want +got):\n%s", diff)
+	}
 }

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"bytes"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 )
 
@@ -26,10 +28,14 @@ type model struct {
 
 	next, term uint64 // of the next entry
 	wraps      int
+
+	copies    []harness.Directory // the files at the last few starts and checkpoints
+	truncated bool                // whether nothing has been appended since the last truncation
 }
 
 // Through any history of writes, crashes and restarts, the log must hold exactly what was stored and
-// not deleted. Only an append that was torn by a crash may go either way.
+// not deleted. Only an append that was torn by a crash may go either way. If one file goes back to
+// an older copy, the log must be refused or the same.
 func TestLogMatchesModel(t *testing.T) {
 	t.Parallel()
 	for seed := range *modelSeeds {
@@ -41,7 +47,7 @@ func TestLogMatchesModel(t *testing.T) {
 
 			steps := []func(){
 				m.append, m.append, m.append, m.fillRing, m.checkpoint, m.compact, m.truncate, m.truncate,
-				m.installSnapshot, m.crash, m.crash, m.tearAppend, m.tearAppend, m.stop,
+				m.installSnapshot, m.crash, m.crash, m.tearAppend, m.tearAppend, m.conflict, m.revert,
 			}
 			for i := 0; i < 120 || (m.wraps == 0 && i < 1000); i++ {
 				steps[m.rng.IntN(len(steps))]()
@@ -54,16 +60,19 @@ func TestLogMatchesModel(t *testing.T) {
 	}
 }
 
-func (m *model) check() {
-	got := readAll(m.t, m.log)
-	equal := func(a, b *raft.Log) bool {
+func equalLogs(a, b []*raft.Log) bool {
+	return slices.EqualFunc(a, b, func(a, b *raft.Log) bool {
 		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && a.AppendedAt.Equal(b.AppendedAt) &&
 			bytes.Equal(a.Data, b.Data) && bytes.Equal(a.Extensions, b.Extensions)
-	}
-	if !slices.EqualFunc(got, m.want, equal) {
+	})
+}
+
+func (m *model) check() {
+	got := readAll(m.t, m.log)
+	if !equalLogs(got, m.want) {
 		m.t.Fatalf("the log has %d entries that differ from the model's %d", len(got), len(m.want))
 	}
-	if end, _ := m.log.End(); len(got) > 0 && end > m.next-1 {
+	if end := m.log.end.last.index; len(got) > 0 && end > m.next-1 {
 		m.t.Fatalf("the end marker is at entry %d, but the log ends at entry %d", end, m.next-1)
 	}
 }
@@ -71,11 +80,23 @@ func (m *model) check() {
 // open opens the log. As on a full disk, it sometimes goes without the journal.
 func (m *model) open() {
 	var err error
-	m.log, err = Open(m.dir)
+	m.log, err = Open(m.dir, Options{})
 	must(m.t, err)
 	if m.rng.IntN(6) > 0 {
-		must(m.t, m.log.StartJournal())
+		must(m.t, m.log.StartJournal(0))
 	}
+	m.copyFiles()
+}
+
+func (m *model) copyFiles() {
+	m.copies = append(m.copies[max(0, len(m.copies)-2):], m.readFiles())
+}
+
+// readFiles returns the files as a crash would leave them.
+func (m *model) readFiles() harness.Directory {
+	m.log.boltMu.Lock()
+	defer m.log.boltMu.Unlock()
+	return harness.ReadDir(m.t, m.dir.Path)
 }
 
 // store appends up to three entries with up to maxBytes of data each.
@@ -92,10 +113,11 @@ func (m *model) store(maxBytes int) {
 
 	_, before := m.log.tail.peek()
 	must(m.t, m.log.StoreLogs(logs))
-	if _, after := m.log.tail.peek(); after/JournalBytes > before/JournalBytes {
+	if _, after := m.log.tail.peek(); after/journalBytes > before/journalBytes {
 		m.wraps++
 	}
 	m.want = append(m.want, logs...)
+	m.truncated = false
 }
 
 func (m *model) append() { m.store([]int{2, 100, 2 * blockBytes, maxRecordBytes}[m.rng.IntN(4)]) }
@@ -111,7 +133,10 @@ func (m *model) fillRing() {
 	}
 }
 
-func (m *model) checkpoint() { must(m.t, m.log.Checkpoint()) }
+func (m *model) checkpoint() {
+	must(m.t, m.log.transact(opCheckpoint, m.log.checkpoint))
+	m.copyFiles()
+}
 
 func (m *model) compact() {
 	if len(m.want) < 2 {
@@ -126,15 +151,30 @@ func (m *model) compact() {
 func (m *model) truncate() {
 	m.store(100)
 	m.store(100)
+	m.deleteLast()
+	if m.rng.IntN(2) == 0 {
+		m.crash()
+	}
+}
+
+func (m *model) deleteLast() {
 	keep := max(0, len(m.want)-1-m.rng.IntN(6))
 	must(m.t, m.log.DeleteRange(m.want[keep].Index, m.next-1))
 	m.next = m.want[keep].Index
 	m.want = m.want[:keep]
 	m.term++
+	m.truncated = true
+}
 
-	if m.rng.IntN(2) == 0 {
-		m.crash()
+// conflict does what a former leader does after a restart: it replaces its last entries with more.
+func (m *model) conflict() {
+	m.store(100)
+	m.crash()
+	m.deleteLast()
+	for range 8 {
+		m.store(100)
 	}
+	m.checkReverted(m.copies[len(m.copies)-1], fileName)
 }
 
 // installSnapshot empties the log, which may then continue before or after its old end.
@@ -146,6 +186,7 @@ func (m *model) installSnapshot() {
 	m.next = m.want[0].Index + m.rng.Uint64N(2*uint64(len(m.want)))
 	m.want = nil
 	m.term++
+	m.truncated = true
 }
 
 func (m *model) crash() {
@@ -153,24 +194,66 @@ func (m *model) crash() {
 	m.open()
 }
 
-// stop also deletes the journal, since older versions do not read it.
-func (m *model) stop() {
-	must(m.t, m.log.StopJournal())
-	must(m.t, m.log.Close())
-	if m.dir.Identity().Journaled() {
-		m.t.Fatal("the directory still has the journal's format after a clean stop")
+// revert tries an older copy of one file.
+func (m *model) revert() {
+	if m.truncated || len(m.want) == 0 {
+		m.store(100) // until then, undoing the truncation is no different from a crash just before it
 	}
-	must(m.t, os.RemoveAll(m.dir.File(journalFileName)))
-	m.open()
+	name := []string{fileName, journalFileName, endFileName, "node.json"}[m.rng.IntN(4)]
+	m.checkReverted(m.copies[m.rng.IntN(len(m.copies))], name)
+}
+
+// checkReverted opens a copy of the directory in which the named file comes from old.
+func (m *model) checkReverted(old harness.Directory, name string) {
+	files := m.readFiles()
+	files[name] = old[name]
+	got, err := m.readCopy(files)
+	if errors.Is(err, datadir.ErrDamaged) {
+		return
+	}
+
+	must(m.t, err)
+	got = got[max(0, len(got)-len(m.want)):] // an older copy has had fewer compactions
+	if !equalLogs(got, m.want) {
+		m.t.Fatalf("an older %s went undetected and changed the log", name)
+	}
+}
+
+// readCopy returns the entries in files, unless a node would refuse them.
+func (m *model) readCopy(files harness.Directory) ([]*raft.Log, error) {
+	path := m.t.TempDir()
+	defer os.RemoveAll(path)
+	files.Write(m.t, path)
+
+	dir, err := datadir.Open(path, "n1")
+	if err != nil {
+		return nil, err
+	}
+	defer dir.Close()
+	log, err := Open(dir, Options{ReadOnly: true})
+	if err != nil {
+		return nil, err
+	}
+	defer log.Close()
+
+	if err := log.CheckEnd(0); err != nil {
+		return nil, err
+	}
+	return readAll(m.t, log), nil
 }
 
 // tearAppend crashes during an append to the journal. Each block that the append changes ends up old,
 // new or destroyed.
 func (m *model) tearAppend() {
 	const maxBytes = 2 * blockBytes
-	if !m.log.CanJournal([]*raft.Log{{Index: m.next, Data: make([]byte, 4*maxBytes)}}) {
+	if !m.log.canJournal([]*raft.Log{{Index: m.next, Data: make([]byte, 4*maxBytes)}}) {
 		return
 	}
+	if m.log.epoch == noEpoch {
+		m.store(100)
+	}
+	m.checkpoint() // or one in the background could save the entries that are about to be torn
+
 	journalPath := m.dir.File(journalFileName)
 	endPath := m.dir.File(endFileName)
 	oldJournal := readFile(m.t, journalPath)
@@ -181,7 +264,7 @@ func (m *model) tearAppend() {
 	must(m.t, m.log.Close())
 
 	journal := readFile(m.t, journalPath)
-	for at := 0; at < JournalBytes; at += blockBytes {
+	for at := 0; at < journalBytes; at += blockBytes {
 		block, old := journal[at:at+blockBytes], oldJournal[at:at+blockBytes]
 		if !bytes.Equal(block, old) {
 			copy(block, [][]byte{old, block, bytes.Repeat([]byte{0xff}, blockBytes)}[m.rng.IntN(3)])
@@ -194,5 +277,6 @@ func (m *model) tearAppend() {
 	if last, _ := m.log.LastIndex(); last < m.next-1 {
 		m.next = m.want[acknowledged].Index
 		m.want = m.want[:acknowledged]
+		m.term++ // as after any restart
 	}
 }

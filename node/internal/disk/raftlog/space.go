@@ -1,6 +1,10 @@
 package raftlog
 
-import "github.com/dengine/dengine/node/internal/disk/datadir"
+import (
+	"cmp"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+)
 
 // ReleaseSpace returns the pages of deleted entries to the file system, which bbolt never does. It
 // blocks writes, but not reads, while it scans the log.
@@ -8,9 +12,17 @@ import "github.com/dengine/dengine/node/internal/disk/datadir"
 // It only deallocates pages that bbolt's next transaction would be free to overwrite: those that
 // neither the last commit, which is on disk, nor any open transaction refers to. It is therefore as
 // safe in a power failure as an append.
-func (l *Log) ReleaseSpace() error {
-	l.writeMu.Lock()
-	defer l.writeMu.Unlock()
+//
+// Unless the scan finds damage, the log is still usable after a failure, so the Runner is not told.
+func (l *Log) ReleaseSpace() (err error) {
+	runErr := l.run(Write{Op: "release log space", Background: true, Lock: &l.boltMu}, func() error {
+		err = l.punchUnusedPages()
+		return nil
+	})
+	return cmp.Or(runErr, err)
+}
+
+func (l *Log) punchUnusedPages() error {
 	if l.writeErr != nil { // if it is closed, someone else may be writing to the file by now
 		return l.writeErr
 	}

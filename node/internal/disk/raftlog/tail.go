@@ -1,7 +1,6 @@
 package raftlog
 
 import (
-	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -35,10 +34,10 @@ func (t *tail) place(size int64) (position int64, fits bool) {
 	defer t.mu.Unlock()
 
 	position = t.end
-	if left := JournalBytes - position%JournalBytes; size > left {
+	if left := journalBytes - position%journalBytes; size > left {
 		position += left
 	}
-	return position, position+size-t.start <= JournalBytes
+	return position, position+size-t.start <= journalBytes
 }
 
 // add appends the entries of a synced record that ends at the given position.
@@ -80,22 +79,21 @@ func (l *Log) JournaledBytes() uint64 {
 	return uint64(l.tail.end - l.tail.start)
 }
 
-// CheckpointedIndex returns the index that the journal's entries follow, or math.MaxUint64 if it has
-// none. raft-boltdb must keep that entry, so deleting it takes a checkpoint.
-func (l *Log) CheckpointedIndex() uint64 {
-	logs, _ := l.tail.peek()
-	if len(logs) == 0 {
-		return math.MaxUint64
-	}
-	return logs[0].Index - 1
+// SetSnapshotIndex tells the log which entries a snapshot covers. It moves them out of the journal soon,
+// because a damaged record keeps the node from starting, whereas such an entry in raft-boltdb does not.
+func (l *Log) SetSnapshotIndex(index uint64) {
+	l.snapshotIndex.Store(index)
+	notify(l.checkpointDue)
 }
 
-// CheckpointDue reports whether the caller should run Checkpoint in the background.
-func (l *Log) CheckpointDue() bool { return l.JournaledBytes() >= checkpointBytes }
+// needsCheckpoint reports whether the journal is filling up, or has entries that a snapshot covers.
+func (l *Log) needsCheckpoint() bool {
+	logs, _ := l.tail.peek()
+	return len(logs) > 0 && (logs[0].Index <= l.snapshotIndex.Load() || l.JournaledBytes() >= checkpointBytes)
+}
 
-// CanJournal reports whether StoreLogs would write logs to the journal, with a single fsync and
-// without waiting for a checkpoint.
-func (l *Log) CanJournal(logs []*raft.Log) bool {
+// canJournal reports whether logs can go to the journal without waiting for a checkpoint.
+func (l *Log) canJournal(logs []*raft.Log) bool {
 	size := recordBytes(logs)
 	if _, fits := l.tail.place(size); !fits || size > maxRecordBytes || !l.tail.open.Load() {
 		return false
@@ -114,14 +112,32 @@ func (l *Log) CanJournal(logs []*raft.Log) bool {
 	return true
 }
 
+// appendToJournal stores logs with a single fsync, unless it has to start an epoch after a truncation.
+// The caller must hold appendMu.
+func (l *Log) appendToJournal(logs []*raft.Log) error {
+	if l.epoch == noEpoch {
+		if err := l.transact(opEpoch, func() error { return l.setEpoch(newEpoch()) }); err != nil {
+			return err
+		}
+	}
+	if err := l.run(Write{Op: opAppend, Fsyncs: 1}, func() error { return l.writeRecord(logs) }); err != nil {
+		return err
+	}
+
+	notify(l.appended)
+	if l.needsCheckpoint() {
+		notify(l.checkpointDue)
+	}
+	return nil
+}
+
 // writeRecord appends logs to the journal and syncs it. The caller must hold appendMu.
 func (l *Log) writeRecord(logs []*raft.Log) error {
 	l.record = encodeRecord(l.record, l.epoch, logs)
 	size := int64(len(l.record))
 	position, _ := l.tail.place(size)
 
-	l.epochUsed = true
-	if _, err := l.journal.WriteAt(l.record, position%JournalBytes); err != nil {
+	if _, err := l.journal.WriteAt(l.record, position%journalBytes); err != nil {
 		return err
 	}
 	if err := disk.SyncData(l.journal); err != nil {
@@ -129,19 +145,16 @@ func (l *Log) writeRecord(logs []*raft.Log) error {
 	}
 
 	l.tail.add(logs, position+size)
-	return nil
+	return l.recordEnd(logs)
 }
 
-// Checkpoint moves the journal's entries into raft-boltdb. Appends to the journal can proceed in the
-// meantime.
-func (l *Log) Checkpoint() error { return l.checkpoint(nil) }
+// checkpoint moves the journal's entries into raft-boltdb. The caller must hold boltMu. Appends to the
+// journal can proceed in the meantime.
+func (l *Log) checkpoint() error { return l.checkpointWith(nil) }
 
-// checkpoint stores the journal's entries, followed by more, in one transaction. The caller must hold
-// appendMu unless more is empty.
-func (l *Log) checkpoint(more []*raft.Log) error {
-	l.checkpointMu.Lock()
-	defer l.checkpointMu.Unlock()
-
+// checkpointWith is like checkpoint, but appends more in the same transaction. The caller must also
+// hold appendMu unless more is empty.
+func (l *Log) checkpointWith(more []*raft.Log) error {
 	journaled, end := l.tail.peek()
 	logs := slices.Concat(journaled, more)
 	if len(logs) == 0 {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -114,9 +115,31 @@ func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load
 // error without calling write.
 func (w *DiskWatch) Do(op string, write func() error) error { return w.do(op, 2, write) }
 
-// doShort is like Do, but for an append to the journal. It takes only half as long as a transaction in
-// raft-boltdb, so the time limit has to allow for four times its duration.
-func (w *DiskWatch) doShort(op string, write func() error) error { return w.do(op, 4, write) }
+// doLogWrite is like Do, but for a write that the log describes.
+func (w *DiskWatch) doLogWrite(lw raftlog.Write, write func() error) error {
+	switch {
+	case lw.Background:
+		if lw.Lock != nil {
+			lw.Lock.Lock()
+			defer lw.Lock.Unlock()
+		}
+		return w.doInBackground(lw.Op, write)
+	case lw.Lock == nil:
+		// This takes only half as long as a transaction in raft-boltdb, which may come next.
+		return w.do(lw.Op, 4, write)
+	}
+
+	// Waiting for a write in the background counts as a stall, but not towards this write's duration.
+	return w.do(lw.Op, 2, func() error {
+		lw.Lock.Lock()
+		defer lw.Lock.Unlock()
+		w.current.Store(&diskWrite{lw.Op, clock.Now()})
+		if err := w.Failure(); err != nil {
+			return err
+		}
+		return write()
+	})
+}
 
 // do implements Do, and raises the time limit to headroom times the duration of the write.
 func (w *DiskWatch) do(op string, headroom time.Duration, write func() error) error {
@@ -142,10 +165,6 @@ func (w *DiskWatch) do(op string, headroom time.Duration, write func() error) er
 	}
 	return err
 }
-
-// restartClock is called by the current write once it no longer waits for one in the background, whose
-// duration is not its own.
-func (w *DiskWatch) restartClock() { w.current.Store(&diskWrite{w.current.Load().op, clock.Now()}) }
 
 // doInBackground is like Do, but neither waits for other writes nor delays them. If write hangs, it is
 // only reported as a stall once another write waits for it, since the node works normally until then.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 )
@@ -59,41 +59,33 @@ func readCopy(t *testing.T, files harness.Directory) (persistedState, error) {
 	return readStore(dir, 0)
 }
 
-func TestDirectoryHasJournalFormatUntilCleanStop(t *testing.T) {
+// checkpoint empties the journal, with an append that is too large for it.
+func checkpoint(s *Store, term uint64) error { return appendEntry(s, term, make([]byte, 300<<10)) }
+
+// The disk may have slowed down since the last write, and a node has only a few seconds to stop.
+func TestCloseLeavesEntriesInJournal(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
 	s := startTestStore(t, path)
 	must(t, s.StoreLogs(entries(2, 5)))
-	if format := s.cfg.Dir.Identity().Format; format != 6 {
-		t.Errorf("format while running = %d, want 6", format)
-	}
 
+	running := harness.ReadDir(t, path)
 	must(t, s.Close())
-	if format := s.cfg.Dir.Identity().Format; format != 5 {
-		t.Errorf("format after a clean stop = %d, want 5", format)
+	stopped := harness.ReadDir(t, path)
+	for name, file := range stopped {
+		if !bytes.Equal(file.Data, running[name].Data) {
+			t.Errorf("Close modified %s", name)
+		}
 	}
 
-	files := harness.ReadDir(t, path)
-	delete(files, journalFile)
-	got, err := readCopy(t, files)
+	got, err := readCopy(t, stopped)
 	must(t, err)
 	if len(got.logs) != 5 {
-		t.Errorf("the log has %d entries without its journal, want 5", len(got.logs))
+		t.Errorf("the log has %d entries after a restart, want 5", len(got.logs))
 	}
-}
-
-func TestStopLeavesReplacedDirectoryAlone(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "data")
-	s := startTestStore(t, path)
-	must(t, os.Rename(path, path+".moved"))
-	must(t, os.Mkdir(path, 0o700))
-
-	if err := s.Close(); err == nil {
-		t.Error("Close succeeded, want an error")
-	}
-	if files := harness.ReadDir(t, path); len(files) > 0 {
-		t.Errorf("Close wrote %d files to another directory", len(files))
+	delete(stopped, journalFile)
+	if _, err := readCopy(t, stopped); !errors.Is(err, datadir.ErrDamaged) {
+		t.Errorf("without the journal: error = %v, want ErrDamaged", err)
 	}
 }
 
@@ -105,19 +97,25 @@ func TestRevertedFileIsRefusedOrHarmless(t *testing.T) {
 	small := func(term uint64) func() error {
 		return func() error { return appendEntry(s, term, []byte("small")) }
 	}
+	restart := func() error {
+		must(t, errors.Join(s.Close(), s.cfg.Dir.Close()))
+		s = openTestStore(t, path)
+		return errors.Join(s.Load(nil, func(*raft.Log) {}), s.FreeDiskSpace())
+	}
 
 	var history []harness.Directory
 	for _, step := range []func() error{
-		small(1), s.files.Checkpoint, small(1), small(1), small(1),
-		func() error { return s.DeleteRange(4, 5) },
-		small(2), s.files.StopJournal, s.files.StartJournal,
-		small(2), s.files.Checkpoint, small(2), small(2),
+		small(1), func() error { return checkpoint(s, 1) }, small(1), small(1), small(1),
+		func() error { return s.DeleteRange(5, 7) },
+		small(2), restart,
+		func() error { return s.DeleteRange(5, 5) },
+		small(3), small(3), func() error { return checkpoint(s, 3) }, small(3), small(3),
 	} {
 		must(t, step())
 		history = append(history, harness.ReadDir(t, path))
 	}
 
-	for _, now := range []int{6, len(history) - 1} { // just after the truncation, and at the end
+	for _, now := range []int{6, 10, len(history) - 1} { // soon after each truncation, and at the end
 		want, err := readCopy(t, history[now])
 		must(t, err)
 
@@ -217,12 +215,12 @@ func TestRefusedLogIsNotModified(t *testing.T) {
 func TestFailedCheckpointStopsNode(t *testing.T) {
 	t.Parallel()
 	var failing atomic.Bool
-	var cause error
+	causes := make(chan error, 2)
 	path := t.TempDir()
 	s := startTestStore(t, path, func(c *Config) {
-		c.OnFailure = func(err error) { cause = err }
+		c.OnFailure = func(err error) { causes <- err }
 		c.BeforeWrite = func(fsyncs int) error {
-			if failing.Load() && fsyncs == boltFsyncs {
+			if failing.Load() && fsyncs == raftlog.TransactionFsyncs {
 				return syscall.EIO
 			}
 			return nil
@@ -231,8 +229,7 @@ func TestFailedCheckpointStopsNode(t *testing.T) {
 
 	failing.Store(true)
 	makeCheckpointDue(t, s)
-	s.checkpoints.Wait()
-	if !errors.Is(cause, syscall.EIO) {
+	if cause := harness.Receive(t, "the failure", causes); !errors.Is(cause, syscall.EIO) {
 		t.Errorf("the node was stopped with cause %v, want EIO", cause)
 	}
 
@@ -241,9 +238,6 @@ func TestFailedCheckpointStopsNode(t *testing.T) {
 		t.Errorf("the next append returned %v, want EIO", err)
 	}
 	must(t, s.Close())
-	if !s.cfg.Dir.Identity().Journaled() {
-		t.Error("the journal was emptied after a failed write")
-	}
 
 	got, err := readCopy(t, harness.ReadDir(t, path))
 	must(t, err)
@@ -259,7 +253,7 @@ func TestHungCheckpointOnlyStallsAppendsOnceJournalIsFull(t *testing.T) {
 		resume := make(chan struct{})
 		s := startTestStore(t, t.TempDir(), func(c *Config) {
 			c.BeforeWrite = func(fsyncs int) error {
-				if hanging.Load() && fsyncs == boltFsyncs {
+				if hanging.Load() && fsyncs == raftlog.TransactionFsyncs {
 					<-resume
 				}
 				return nil
@@ -297,7 +291,7 @@ func TestUniformlySlowDiskIsNotStalledByTransactions(t *testing.T) {
 		s = startTestStore(t, t.TempDir(), func(c *Config) {
 			c.DiskTimeout = time.Second
 			c.BeforeWrite = func(fsyncs int) error {
-				if fsyncs == boltFsyncs {
+				if fsyncs == raftlog.TransactionFsyncs {
 					fsyncs++ // the file grows
 				}
 				time.Sleep(time.Duration(fsyncs) * fsyncTime)
@@ -343,7 +337,7 @@ func TestEndMarkerIsSyncedSoonAfterAppend(t *testing.T) {
 		must(t, appendEntry(s, 1, nil))
 		syncs.Store(0)
 
-		for _, wait := range []time.Duration{endSyncDelay, time.Hour} {
+		for _, wait := range []time.Duration{raftlog.EndSyncDelay, time.Hour} {
 			time.Sleep(wait)
 			synctest.Wait()
 			if got := syncs.Load(); got != 1 {
@@ -360,7 +354,7 @@ func TestHungCompactionDelaysNeitherAppendsNorVotes(t *testing.T) {
 		resume := make(chan struct{})
 		s := startTestStore(t, t.TempDir(), func(c *Config) {
 			c.BeforeWrite = func(fsyncs int) error {
-				if hanging.Load() && fsyncs == boltFsyncs {
+				if hanging.Load() && fsyncs == raftlog.TransactionFsyncs {
 					<-resume
 				}
 				return nil
@@ -386,18 +380,17 @@ func TestCompactionFreesSpaceBeforeItCheckpoints(t *testing.T) {
 	var s *Store
 	var firstAtWrite []uint64
 	s = startTestStore(t, t.TempDir(), func(c *Config) {
-		c.BeforeWrite = func(int) error {
-			if s != nil && s.files.JournaledBytes() > 0 {
+		c.BeforeWrite = func(fsyncs int) error {
+			if fsyncs == raftlog.TransactionFsyncs && s != nil && s.files.JournaledBytes() > 0 {
 				first, _ := s.FirstIndex()
 				firstAtWrite = append(firstAtWrite, first)
 			}
 			return nil
 		}
 	})
-	must(t, s.StoreLogs(entries(2, 5)))
-	must(t, s.files.Checkpoint())
+	must(t, s.StoreLogs(entries(2, 4)))
+	must(t, checkpoint(s, 1))
 	must(t, s.StoreLogs(entries(6, 9)))
-	s.stopSyncingEnd()
 
 	firstAtWrite = nil
 	must(t, s.DeleteRange(1, 8))
@@ -410,10 +403,11 @@ func TestCompactionFreesSpaceBeforeItCheckpoints(t *testing.T) {
 func TestJournalIsNeverSilentlyIgnored(t *testing.T) {
 	t.Parallel()
 	path := t.TempDir()
-	s := startTestStore(t, path)
-	must(t, s.files.StopJournal())
-	stopped := harness.ReadDir(t, path)
-	must(t, s.files.StartJournal())
+	s := openTestStore(t, path)
+	must(t, s.cfg.Dir.Update(func(i *datadir.Identity) { i.Joined = true }))
+	must(t, s.StoreLogs(entries(1, 1)))
+	stopped := harness.ReadDir(t, path) // from before the journal
+	must(t, s.FreeDiskSpace())
 	must(t, appendEntry(s, 1, nil))
 	crashed := harness.ReadDir(t, path)
 
@@ -426,15 +420,5 @@ func TestJournalIsNeverSilentlyIgnored(t *testing.T) {
 		if _, err := readCopy(t, files); !errors.Is(err, datadir.ErrDamaged) {
 			t.Errorf("with a bad %s: error = %v, want ErrDamaged", name, err)
 		}
-	}
-}
-
-func TestKeptJournalSurvivesClose(t *testing.T) {
-	t.Parallel()
-	s := startTestStore(t, t.TempDir())
-	s.KeepJournal()
-	must(t, s.Close())
-	if !s.cfg.Dir.Identity().Journaled() {
-		t.Error("Close emptied the journal")
 	}
 }

@@ -21,7 +21,6 @@ func (s *Store) verifyLog(snapshotIndex uint64, visit func(*raft.Log)) error {
 
 func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error {
 	dir := s.cfg.Dir.Path
-	endIndex, endTerm := s.files.End()
 	first, err := s.logDisk.FirstIndex()
 	if err != nil {
 		return err
@@ -46,10 +45,6 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 			return s.files.Damaged(index, err)
 		}
 
-		if index == endIndex && endTerm != 0 && l.Term != endTerm {
-			err := fmt.Errorf("it has term %d, but the last entry was written with term %d", l.Term, endTerm)
-			return s.files.Damaged(index, err)
-		}
 		if l.Type == raft.LogConfiguration {
 			if err := CheckMembers(l.Data); err != nil {
 				return s.files.Damaged(index, err)
@@ -60,30 +55,36 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 		s.track(l)
 	}
 
-	if max(last, snapshotIndex) < endIndex {
-		return datadir.Damaged(dir, s.files.Paths(),
-			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
-	}
-	return nil
+	return s.files.CheckEnd(snapshotIndex)
 }
 
-// RemoveReplacedLog empties the log if it ends before the latest snapshot or conflicts with the
-// snapshot's last entry (Raft paper, figure 13). raft normally does this after installing a
+// IsLogReplaced reports whether the log ends before the latest snapshot or conflicts with the
+// snapshot's last entry (Raft paper, figure 13). raft normally empties such a log after installing a
 // snapshot, but the node may have been killed before it got that far.
-func (s *Store) RemoveReplacedLog() error {
+func (s *Store) IsLogReplaced() (bool, error) {
 	index, term := s.SnapshotEnd()
-	first, err1 := s.FirstIndex()
-	last, err2 := s.LastIndex()
-	if err := errors.Join(err1, err2); err != nil || last == 0 {
-		return err
+	last, err := s.LastIndex()
+	if err != nil || last == 0 {
+		return false, err
 	}
 
 	var end raft.Log
 	conflicts := s.logDisk.GetLog(index, &end) == nil && end.Term != term
-	if last < index || conflicts {
-		return s.DeleteRange(first, last)
+	return last < index || conflicts, nil
+}
+
+// RemoveReplacedLog empties the log if IsLogReplaced.
+func (s *Store) RemoveReplacedLog() error {
+	if replaced, err := s.IsLogReplaced(); err != nil || !replaced {
+		return err
 	}
-	return nil
+
+	first, err1 := s.FirstIndex()
+	last, err2 := s.LastIndex()
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	return s.DeleteRange(first, last)
 }
 
 // CheckMembers validates the encoded configuration from a log entry. An invalid configuration in

@@ -1,10 +1,13 @@
 package storage
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc64"
 	"io"
 	"math"
 	"os"
@@ -46,8 +49,8 @@ type Snapshots struct {
 	ctx     context.Context // cancelled by Abandon
 
 	store *Store
-	self  raft.ServerID // this directory's member
-	files *raft.FileSnapshotStore
+	self  raft.ServerID           // this directory's member
+	files *raft.FileSnapshotStore // writes the snapshots; nil if the Store is read-only
 	path  string
 	log   hclog.Logger
 
@@ -91,11 +94,13 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	s.newest.Store(new(snapshotInfo))
 	s.ctx, s.Abandon = context.WithCancel(context.Background())
 
-	if err := s.removeLeftovers(); err != nil {
-		return nil, err
-	}
-	if err := s.openFileStore(); err != nil {
-		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.SuggestFix(s.path, err))
+	if !store.cfg.ReadOnly {
+		if err := s.removeLeftovers(); err != nil {
+			return nil, err
+		}
+		if err := s.openFileStore(); err != nil {
+			return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.SuggestFix(s.path, err))
+		}
 	}
 
 	newest, err := s.List()
@@ -145,6 +150,9 @@ func (s *Snapshots) isSnapshot(name string) bool {
 // ids returns the IDs of all complete snapshots, newest first. Unrelated files are ignored.
 func (s *Snapshots) ids() (ids []string, err error) {
 	entries, err := os.ReadDir(s.path)
+	if errors.Is(err, os.ErrNotExist) && s.files == nil { // nothing has created the directory yet
+		return nil, nil
+	}
 	if err != nil {
 		return nil, fmt.Errorf("list the snapshots: %w", err)
 	}
@@ -203,7 +211,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		err = fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err)
 		return s.store.unreadableSnapshot(id, filepath.Join(s.path, id, snapshotState), err)
 	}
-	meta, state, err := s.files.Open(id)
+	meta, state, err := s.openState(id)
 	if err != nil {
 		return nil, nil, unreadable(err)
 	}
@@ -211,6 +219,40 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, unreadable(errors.Join(err, state.Close()))
 	}
 	return meta, state, nil
+}
+
+// openState returns a snapshot's metadata and its state file, once their checksums match.
+// raft.FileSnapshotStore can do that too, but writes to the directory as soon as it is created.
+func (s *Snapshots) openState(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	var meta struct {
+		raft.SnapshotMeta
+		CRC []byte
+	}
+	b, err := os.ReadFile(filepath.Join(s.path, id, snapshotMeta))
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := json.Unmarshal(b, &meta); err != nil {
+		return nil, nil, err
+	}
+
+	f, err := os.Open(filepath.Join(s.path, id, snapshotState))
+	if err != nil {
+		return nil, nil, err
+	}
+	sum := crc64.New(crc64.MakeTable(crc64.ECMA))
+	if _, err := io.Copy(sum, io.NewSectionReader(f, 0, math.MaxInt64)); err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	if !bytes.Equal(sum.Sum(nil), meta.CRC) {
+		return nil, nil, errors.Join(errors.New("CRC mismatch"), f.Close())
+	}
+	return &meta.SnapshotMeta, bufferedFile{bufio.NewReader(f), f}, nil
+}
+
+type bufferedFile struct {
+	io.Reader
+	io.Closer
 }
 
 // readHeader consumes the state file's header, checks it against meta and subtracts its length from

@@ -125,7 +125,7 @@ func TestDirectAppendWaitsForQueuedEntries(t *testing.T) {
 		must(t, s.queue.add(entries(2, 2), func(logs []*raft.Log) error {
 			time.Sleep(time.Millisecond)
 			defer written.Store(true)
-			return s.append(logs)
+			return s.logDisk.StoreLogs(logs)
 		}))
 
 		must(t, s.StoreLogs(entries(3, 3)))
@@ -144,9 +144,9 @@ func TestDirectAppendSharesWriteWithQueuedEntries(t *testing.T) {
 		s := openTestStore(t, t.TempDir(), func(c *Config) {
 			c.BeforeWrite = func(int) error { time.Sleep(appendTime); return nil }
 		})
-		must(t, s.queue.add(entries(1, 1), s.append))
+		must(t, s.queue.add(entries(1, 1), s.logDisk.StoreLogs))
 		synctest.Wait() // for the first append to begin
-		must(t, s.queue.add(entries(2, 2), s.append))
+		must(t, s.queue.add(entries(2, 2), s.logDisk.StoreLogs))
 
 		start := time.Now()
 		must(t, s.StoreLogs(entries(3, 3)))

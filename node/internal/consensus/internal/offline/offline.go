@@ -17,10 +17,21 @@ import (
 
 // OpenStore opens the store in d. raft must not be running in that directory.
 func OpenStore(d *datadir.Dir, log *zap.Logger, onFailure func(error)) (*storage.Store, error) {
-	return storage.Open(storage.Config{
+	return storage.Open(storeConfig(d, log, onFailure))
+}
+
+// ReadStore is like OpenStore, but changes no file; see storage.Config.ReadOnly.
+func ReadStore(d *datadir.Dir, log *zap.Logger, onFailure func(error)) (*storage.Store, error) {
+	cfg := storeConfig(d, log, onFailure)
+	cfg.ReadOnly = true
+	return storage.Open(cfg)
+}
+
+func storeConfig(d *datadir.Dir, log *zap.Logger, onFailure func(error)) storage.Config {
+	return storage.Config{
 		Dir: d, Logger: hclogzap.New(log), OnFailure: onFailure,
 		DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
-	})
+	}
 }
 
 // WriteInitialState converts m from another cluster's state into the initial state of a new
