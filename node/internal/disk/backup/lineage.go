@@ -2,6 +2,7 @@ package backup
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
@@ -28,4 +29,13 @@ func (i Info) Predecessors(r Relation) ([]datadir.Predecessor, error) {
 		return i.Lineage, nil
 	}
 	return nil, ErrNoRelation
+}
+
+// Follows reports whether the backup comes from the same cluster as earlier, at no lower index, or from
+// a cluster that descends from it.
+func (i Info) Follows(earlier Info) bool {
+	if i.Cluster == earlier.Cluster {
+		return i.Index >= earlier.Index
+	}
+	return slices.ContainsFunc(i.Lineage, func(p datadir.Predecessor) bool { return p.Cluster == earlier.Cluster })
 }

@@ -1,0 +1,94 @@
+package command
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+
+	"github.com/dengine/dengine/internal/files/durable"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+)
+
+// maxSideFiles limits the names that saveBackupFile tries for one cluster. It needs another each time
+// that the cluster goes back to an older copy of its data.
+const maxSideFiles = 100
+
+// saveBackupFile writes the backup in src to path, unless that would destroy a backup that it does not
+// follow. A node that has lost its disk may be the new one's source, but so may a cluster that is now
+// in use, so it is then saved beside path, and the error says so.
+func saveBackupFile(path string, src io.Reader, asJSON bool) (backup.Info, error) {
+	info, src, err := peekBackup(src)
+	if err != nil {
+		return info, err
+	}
+	if info.Cluster == "" {
+		return recovery.CopyBackup(io.Discard, src, false) // returns what is wrong with it
+	}
+
+	conflict := checkReplaceable(path, info)
+	if conflict == nil {
+		return info, replaceBackup(path, src, info, asJSON)
+	}
+
+	side := sidePath(path, info)
+	if err := replaceBackup(side, src, info, asJSON); err != nil {
+		return info, fmt.Errorf("%w, and it could not be saved beside that file: %w", conflict, err)
+	}
+	return info, fmt.Errorf("%w; kept that file, and saved the new backup as %s. "+
+		"Check that the nodes' data disks are mounted, and that this is the right cluster. If so, move the old file aside", conflict, side)
+}
+
+// peekBackup returns the header of the backup in src, and a reader for the whole backup.
+func peekBackup(src io.Reader) (backup.Info, io.Reader, error) {
+	var start bytes.Buffer
+	info, err := backup.ReadInfo(io.TeeReader(src, &start))
+	return info, io.MultiReader(&start, src), err
+}
+
+// sidePath returns the name for a backup that must not replace the one at path.
+func sidePath(path string, info backup.Info) string {
+	first := path + "." + url.PathEscape(info.Cluster)
+	side := first
+	for n := 2; n <= maxSideFiles && checkReplaceable(side, info) != nil; n++ {
+		side = fmt.Sprint(first, ".", n)
+	}
+	return side
+}
+
+// replaceBackup writes the backup in src to path.
+func replaceBackup(path string, src io.Reader, info backup.Info, asJSON bool) error {
+	return durable.Write(path, 0o600, func(f *os.File) error {
+		if _, err := recovery.CopyBackup(f, src, asJSON); err != nil {
+			return err
+		}
+		return checkReplaceable(path, info) // another host may have written it in the meantime
+	})
+}
+
+// checkReplaceable returns an error if the file at path may be a backup that next does not follow.
+func checkReplaceable(path string, next backup.Info) error {
+	old, err := readBackupInfo(path)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil
+	case err != nil:
+		return fmt.Errorf("cannot tell what the new backup would replace (%w)", err)
+	case old.Cluster == "", next.Follows(old):
+		return nil
+	}
+	return fmt.Errorf("%s holds cluster %q at index %d with %s, but the new backup is of cluster %q at index %d with %s",
+		path, old.Cluster, old.Index, formatKeyCount(old.Keys), next.Cluster, next.Index, formatKeyCount(next.Keys))
+}
+
+func readBackupInfo(path string) (backup.Info, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	defer f.Close()
+	return backup.ReadInfo(f)
+}
