@@ -9,8 +9,6 @@ import (
 
 // A Range selects keys for [Client.Scan] and [Client.Count]. Keys are compared in byte order, and the
 // zero value selects all of them.
-//
-// Nodes of version 0.1.0 reject End, Reverse and KeysOnly with the code "bad_request".
 type Range struct {
 	// Prefix selects only the keys that start with it. Start and End must start with it too, unless they
 	// are empty.
@@ -107,7 +105,7 @@ func (c *Client) readPage(ctx context.Context, query string) (items []Item, next
 }
 
 // Count returns the number of keys in r, from a consistent snapshot and without reading them. It
-// ignores r.Reverse and r.KeysOnly. Nodes of version 0.1.0 reject it with the code "bad_request".
+// ignores r.Reverse and r.KeysOnly.
 func (c *Client) Count(ctx context.Context, r Range) (int, error) {
 	var body struct{ Count *int }
 	req := request{path: "/kv?count&consistency=" + string(c.consistency) + "&" + r.bounds()}

@@ -1,11 +1,9 @@
 package command
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -76,40 +74,4 @@ func jsonLine(item client.Item, keysOnly bool) string {
 		b = fmt.Appendf(b, `,"expires":%q`, item.Expires.UTC().Round(time.Millisecond).Format(time.RFC3339Nano))
 	}
 	return string(b) + "}\n"
-}
-
-// listKeys returns an iterator over the keys under prefix, without their values. During an upgrade, a
-// node may reject that at any page, in which case the rest are listed with their values.
-func listKeys(ctx context.Context, db *client.Client, prefix string) iter.Seq2[client.Item, error] {
-	return func(yield func(client.Item, error) bool) {
-		var last string
-		for item, err := range db.Scan(ctx, client.Range{Prefix: prefix, KeysOnly: true}) {
-			if isBadRequest(err) {
-				listKeysAfter(ctx, db, prefix, last, yield)
-				return
-			}
-			last = item.Key
-			if !yield(item, err) {
-				return
-			}
-		}
-	}
-}
-
-// listKeysAfter yields the keys under prefix that follow last, using only what 0.1.0 supports. It drops
-// the values, which would make the batches needlessly small.
-func listKeysAfter(ctx context.Context, db *client.Client, prefix, last string, yield func(client.Item, error) bool) {
-	for item, err := range db.Scan(ctx, client.Range{Prefix: prefix, Start: last}) {
-		if err == nil && item.Key == last {
-			continue
-		}
-		if !yield(client.Item{Key: item.Key}, err) {
-			return
-		}
-	}
-}
-
-func isBadRequest(err error) bool {
-	rejection, ok := errors.AsType[*client.Error](err)
-	return ok && rejection.Code == "bad_request"
 }

@@ -16,8 +16,7 @@ import (
 //	index, prefix length, start
 //	index, 0xff, flags, prefix length, start length, start, end
 //
-// Scans that 0.1.0 supports use the first, so they can continue on any node during an upgrade. That
-// version rejects the second, whose 0xff it reads as an impossibly long prefix.
+// The first is for scans without options. No prefix is long enough for its length to start with 0xff.
 type cursor struct {
 	index uint64       // log index at which the previous page was read
 	rest  engine.Range // the keys that remain; Limit is not stored
