@@ -31,7 +31,10 @@ var scenarios = []scenario{
 
 func deleteLeader(c *cluster) { c.kubectl("delete", "pod", c.leader()) }
 
-func restartNodes(c *cluster) { c.kubectl("rollout", "restart", "statefulset/dengine") }
+func restartNodes(c *cluster) {
+	c.kubectl("rollout", "status", "statefulset/dengine", "--timeout", "1m")
+	c.kubectl("rollout", "restart", "statefulset/dengine")
+}
 
 // restartBalancers does three rolling restarts, since only a few connections arrive during the
 // critical window of each one.
@@ -116,17 +119,44 @@ func restore(c *cluster) {
 	c.p.Logf("restored after %v", time.Since(start).Round(time.Second))
 }
 
+// plaintextPod is the manifest for a pod that writes a key over HTTP, with a valid token. A node's pod
+// cannot do that, because its environment turns on TLS. The label admits it to the nodes' ports.
+const plaintextPod = `
+apiVersion: v1
+kind: Pod
+metadata: {name: plaintext, labels: {app: dengine}}
+spec:
+  restartPolicy: Never
+  enableServiceLinks: false
+  securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
+  containers:
+    - name: client
+      image: %q
+      command: [dengine-node, kv, put, colour, blue, "--url=http://%s"]
+      env: [{name: DENGINE_TOKEN, value: %q}]
+      securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+`
+
 // checkSecurity checks that balancers and nodes reject clients that don't use TLS or have no token.
 func checkSecurity(c *cluster) {
-	for _, tc := range []struct{ args, want string }{
-		{"--url dengine:8080", "https"},
-		{"--url 127.0.0.1:8081", "https"},
-		{"--url dengine:8080 --certs /certs", "token"},
-	} {
-		_, err := c.nodeCommand("", strings.Fields("kv put colour blue "+tc.args)...)
-		if err == nil || !strings.Contains(err.Error(), tc.want) {
-			c.p.Errorf("kv put %s: error = %v, want it to mention %q", tc.args, err, tc.want)
+	for _, addr := range []string{"dengine:8080", "dengine-0.dengine-nodes:8081"} {
+		c.create(plaintextPod, c.options.image, addr, c.token)
+		c.waitFor("the plaintext client to exit", func() error {
+			if phase := c.get("pod/plaintext", ".status.phase"); phase != "Succeeded" && phase != "Failed" {
+				return fmt.Errorf("its phase is %s", phase)
+			}
+			return nil
+		})
+
+		if out, want := c.kubectl("logs", "plaintext"), "this port accepts only HTTPS"; !strings.Contains(out, want) {
+			c.p.Errorf("a plaintext write to %s printed %q, want it to contain %q", addr, out, want)
 		}
+		c.kubectl("delete", "pod", "plaintext")
+	}
+
+	_, err := c.nodeCommand("", "kv", "put", "colour", "blue", "--url", "dengine:8080", "--certs", "/certs")
+	if !strings.Contains(fmt.Sprint(err), "token") {
+		c.p.Errorf("a write without a token: error = %v, want it to mention the token", err)
 	}
 
 	c.must(c.nodeCommand("", "doctor"))
