@@ -46,7 +46,7 @@ func TestClusterFormsWhenAllHostsRunSameCommand(t *testing.T) {
 
 	start("d-0")
 	start("d-1")
-	waitForOutput("d-1", "init", "waiting for d-2")
+	waitForOutput("d-1", "init --timeout 6s", "waiting for d-2")
 	start("other")
 	start("d-3")
 	waitForOutput("d-0", "members", `create it with "dengine-node init"`)

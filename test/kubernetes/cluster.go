@@ -50,10 +50,12 @@ func install(p *harness.Program, o options, secure bool) *cluster {
 	}
 
 	c.kubectlWithInput(customizeManifest(string(text), o.image, secure), "apply", "--filename", "-")
-	c.waitFor("init to succeed", func() error {
-		_, err := c.nodeCommand("", "init")
+	c.waitFor("the pod dengine-0", func() error {
+		_, err := c.nodeCommand("", "members")
 		return err
 	})
+	c.kubectl("wait", "pods", "--selector", "component=node", "--for", "jsonpath={.status.phase}=Running", "--timeout", waitTimeout.String())
+	c.must(c.nodeCommand("", "init"))
 	c.waitUntilReady()
 	return c
 }

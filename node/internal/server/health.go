@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
+	"sync"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/http/httpserver"
@@ -23,10 +24,21 @@ func healthHandler(n *engine.Node, log *zap.Logger, metrics prometheus.Collector
 		Done:       n.Done(),
 		Extra: map[string]http.Handler{
 			healthcheck.PathStatus:  jsonHandler(func(query url.Values) any { return status(n, query) }),
-			healthcheck.PathMembers: jsonHandler(func(url.Values) any { return n.Group.Members() }),
+			healthcheck.PathMembers: membersHandler(n),
 			healthcheck.PathMetrics: httpserver.Metrics(log, metrics),
 		},
 	}
+}
+
+// membersHandler serves one request at a time, because this port needs no token and each request takes
+// a connection to every other member.
+func membersHandler(n *engine.Node) http.Handler {
+	var mu sync.Mutex
+	return jsonHandler(func(url.Values) any {
+		mu.Lock()
+		defer mu.Unlock()
+		return n.Group.RollCall()
+	})
 }
 
 // status builds the /status response. Two expensive parts are only included on request:

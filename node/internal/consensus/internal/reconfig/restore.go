@@ -26,10 +26,6 @@ var ErrHasData = errors.New(
 	"this node or another already belongs to a cluster, and restore never overwrites data; " +
 		`to load keys into a running cluster, use "dengine-node kv import", or see Restoring in docs/operating/recovery.md`)
 
-// restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
-// addresses for 30 s.
-const restoreTimeout = 45 * time.Second
-
 // Restore bootstraps a cluster from the named file in the data directory. This node starts as the
 // only member, and the others join as usual. It returns the restored state.
 //
@@ -43,7 +39,7 @@ func (j *Joiner) Restore(file string, relation backup.Relation) (*kv.Machine, er
 		return nil, fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
 
-	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
+	ctx, cancel := context.WithTimeout(j.Ctx, admin.BootstrapWait)
 	defer cancel()
 	for {
 		step, reason, _ := j.firstStep(membership.Restore)
