@@ -127,15 +127,9 @@ func parseScan(query *queryParams) (scan scanQuery, err error) {
 		scan.Limit = int(min(limit, math.MaxInt)) // checked against engine.MaxReadKeys later
 	}
 
-	if scan.Reverse, err = query.flag(argReverse); err != nil {
-		return scan, err
-	}
-	if scan.KeysOnly, err = query.flag(argKeysOnly); err != nil {
-		return scan, err
-	}
-	if scan.count, err = query.flag(argCount); err != nil {
-		return scan, err
-	}
+	scan.Reverse = query.flag(argReverse)
+	scan.KeysOnly = query.flag(argKeysOnly)
+	scan.count = query.flag(argCount)
 
 	err = cmp.Or(
 		query.checkExclusive(argSince, argStart, argEnd, argCursor, argReverse),
@@ -148,6 +142,13 @@ func parseScan(query *queryParams) (scan scanQuery, err error) {
 	if err != nil {
 		return scan, err
 	}
+	if c.rest.Reverse && query.isFalse(argReverse) {
+		return scan, badInput(argCursor, "belongs to a scan with reverse")
+	}
+	if c.rest.KeysOnly && query.isFalse(argKeysOnly) {
+		return scan, badInput(argCursor, "belongs to a scan with keys_only")
+	}
+
 	scan.minIndex = c.index
 	scan.Range, err = c.resume(scan.Range)
 	return scan, err

@@ -102,9 +102,10 @@ func TestListRejectsSenselessCombinations(t *testing.T) {
 	backward := "&cursor=" + getPage(c, "limit=1&reverse").Cursor
 
 	for query, wantMessage := range map[string]string{
-		"reverse=false":         "reverse: bad input: does not take a value",
-		"keys_only=0":           "keys_only: bad input: does not take a value",
-		"count=5":               "count: bad input: does not take a value",
+		"reverse=no":            `reverse: bad input: \"no\": want true or false`,
+		"reverse=false&reverse": "reverse: bad input: given twice",
+		"keys_only=0":           `keys_only: bad input: \"0\": want true or false`,
+		"count=5":               `count: bad input: \"5\": want true or false`,
 		"count&limit=5":         "cannot be combined with limit",
 		"count&reverse":         "cannot be combined with reverse",
 		"count&keys_only":       "cannot be combined with keys_only",
@@ -212,9 +213,47 @@ func TestAcceptWeights(t *testing.T) {
 		"application/octet-stream;q=0.5, application/json":       json,
 		"application/octet-stream;q=0.5, */*":                    json,
 		"application/octet-stream;q=0.001":                       raw,
-		"application/json, application/octet-stream":             raw,
+		"application/json, application/octet-stream":             json,
+		"application/octet-stream, application/json":             json,
+		"application/octet-stream;q=0.5, application/json;q=0.5": json,
+		"application/octet-stream, application/json;q=0.9":       raw,
+		"application/octet-stream, */*":                          raw,
+		"application/octet-stream, application/*":                raw,
 		"application/octet-stream;q=0.5, application/*;q=0, */*": raw,
 	} {
 		wantBody(t, accept, c.Do("GET", "/kv/a", "", "Accept: "+accept), want)
+	}
+}
+
+func TestFlagsAcceptTrueAndFalse(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t)
+	c.Write("a", "1")
+	c.Write("b", "2")
+
+	for _, test := range []struct{ method, target, flag, body string }{
+		{"GET", "/kv/a?", "raw", ""},
+		{"GET", "/kv?", "reverse", ""},
+		{"GET", "/kv?", "keys_only", ""},
+		{"GET", "/kv?", "count", ""},
+		{"GET", "/kv?limit=5&", "count", ""}, // a flag that is false conflicts with nothing
+		{"GET", "/kv?count&", "reverse", ""},
+		{"POST", "/kv/get?", "partial", `{"keys":["a",""]}`},
+	} {
+		off := c.Do(test.method, test.target, test.body).Body
+		on := c.Do(test.method, test.target+test.flag, test.body).Body
+		if on == off {
+			t.Errorf("%s has no effect on %s", test.flag, test.target)
+		}
+		for value, want := range map[string]string{"=": on, "=true": on, "=false": off} {
+			target := test.target + test.flag + value
+			wantBody(t, target, c.Do(test.method, target, test.body), want)
+		}
+	}
+
+	for _, flag := range []string{"reverse", "keys_only"} {
+		next := "/kv?" + flag + "=false&cursor="
+		wantStatus(t, flag+" stays off", c.Do("GET", next+getPage(c, "limit=1").Cursor, ""), 200)
+		wantStatus(t, flag+" contradicts the cursor", c.Do("GET", next+getPage(c, "limit=1&"+flag).Cursor, ""), 400)
 	}
 }

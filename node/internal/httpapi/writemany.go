@@ -58,9 +58,6 @@ func (item *batchItem) setOutcome(result engine.Result, err error) {
 // serveWriteMany serves POST /kv/batch, which executes independent writes. Every write has its own
 // idempotency key, so a client or proxy can safely resend the batch or any part of it.
 func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
-	if _, err := r.query.flag(protocol.ArgFailFast); err != nil {
-		return a.Reject(err)
-	}
 	id, err := r.dedupID()
 	if err != nil {
 		return a.Reject(err)
@@ -141,7 +138,7 @@ func (a *API) lostLeadership(items []*batchItem) bool {
 
 // batchContext is like writeContext, but also applies the failfast parameter.
 func batchContext(x *httpserver.Exchange, r *request) context.Context {
-	if r.query.value(protocol.ArgFailFast) == nil {
+	if !r.query.flag(protocol.ArgFailFast) {
 		return writeContext(x)
 	}
 
@@ -362,6 +359,11 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	}
 	if w.DedupID.Key == nil {
 		return badInput("idempotency_key", "it is missing; every write in a batch needs its own")
+	}
+
+	// Generated clients may send an empty list for one that the caller has not set.
+	if w.Txn != nil && keys > 0 && len(w.Txn.Checks)+len(w.Txn.Changes) == 0 {
+		w.Txn = nil
 	}
 
 	hasPutFields := values > 0 || w.TTL != 0
