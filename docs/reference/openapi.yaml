@@ -48,9 +48,9 @@ paths:
         - $ref: "#/components/parameters/MinIndex"
       responses:
         "200":
-          description: The value. It is sent as is if you pass `raw`, or if `Accept` prefers `application/octet-stream`.
+          description: The value. It is sent as is if you pass `raw`, or if `Accept` prefers `application/octet-stream` to JSON.
           headers:
-            ETag: {$ref: "#/components/headers/ETag"}
+            Etag: {$ref: "#/components/headers/ETag"}
             Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
             Dengine-TTL: {$ref: "#/components/headers/Dengine-TTL"}
             Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
@@ -89,7 +89,7 @@ paths:
         "200":
           description: The key exists.
           headers:
-            ETag: {$ref: "#/components/headers/ETag"}
+            Etag: {$ref: "#/components/headers/ETag"}
             Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
             Dengine-TTL: {$ref: "#/components/headers/Dengine-TTL"}
             Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
@@ -177,7 +177,7 @@ paths:
         "200":
           description: A page of keys or changes, of at most 4 MiB, or a count.
           headers:
-            ETag: {$ref: "#/components/headers/ETag"}
+            Etag: {$ref: "#/components/headers/ETag"}
             Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
             Dengine-Node: {$ref: "#/components/headers/Dengine-Node"}
             X-Request-Id: {$ref: "#/components/headers/X-Request-Id"}
@@ -219,7 +219,7 @@ paths:
         "200":
           description: The headers that GET would return.
           headers:
-            ETag: {$ref: "#/components/headers/ETag"}
+            Etag: {$ref: "#/components/headers/ETag"}
             Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
             Dengine-Node: {$ref: "#/components/headers/Dengine-Node"}
             X-Request-Id: {$ref: "#/components/headers/X-Request-Id"}
@@ -515,7 +515,7 @@ components:
       schema: {$ref: "#/components/schemas/IdempotencyKey"}
 
   headers:
-    ETag:
+    ETag: # responses spell it Etag, as it is sent, because some clients look up headers by exact name
       description: The version of the key, or of a list's whole range. Send it back with its quotes. Absent for a missing key and with `since`.
       schema: {$ref: "#/components/schemas/ETag"}
     Dengine-Writes:
@@ -559,7 +559,7 @@ components:
     Written:
       description: A majority of nodes have the write on disk.
       headers:
-        ETag: {$ref: "#/components/headers/ETag"}
+        Etag: {$ref: "#/components/headers/ETag"}
         Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
         Idempotency-Replayed: {$ref: "#/components/headers/Idempotency-Replayed"}
         Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
@@ -571,7 +571,7 @@ components:
     NotModified:
       description: The ETag still matches `If-None-Match`, and did not change during `wait`.
       headers:
-        ETag: {$ref: "#/components/headers/ETag"}
+        Etag: {$ref: "#/components/headers/ETag"}
         Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
         Dengine-TTL: {$ref: "#/components/headers/Dengine-TTL"}
         Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
@@ -655,7 +655,7 @@ components:
       headers:
         Dengine-Error: {$ref: "#/components/headers/Dengine-Error"}
         Dengine-Outcome: {$ref: "#/components/headers/Dengine-Outcome"}
-        ETag: {$ref: "#/components/headers/ETag"}
+        Etag: {$ref: "#/components/headers/ETag"}
         Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
         Dengine-TTL: {$ref: "#/components/headers/Dengine-TTL"}
         Idempotency-Replayed: {$ref: "#/components/headers/Idempotency-Replayed"}
@@ -741,7 +741,7 @@ components:
       headers:
         Dengine-Error: {$ref: "#/components/headers/Dengine-Error"}
         Dengine-Outcome: {$ref: "#/components/headers/Dengine-Outcome"}
-        ETag: {$ref: "#/components/headers/ETag"}
+        Etag: {$ref: "#/components/headers/ETag"}
         Dengine-Writes: {$ref: "#/components/headers/Dengine-Writes"}
         Dengine-TTL: {$ref: "#/components/headers/Dengine-TTL"}
         Retry-After: {$ref: "#/components/headers/Retry-After"}
@@ -750,8 +750,9 @@ components:
         Dengine-Node: {$ref: "#/components/headers/Dengine-Node"}
         X-Request-Id: {$ref: "#/components/headers/X-Request-Id"}
 
-  # Rules such as "either value or value_base64" are wrapped in allOf, even where there is only one,
-  # because some generators discard the properties of an object that has its own oneOf.
+  # The schemas describe only shapes, because generators mistranslate oneOf, anyOf and allOf. Rules
+  # such as "either value or value_base64" are in the descriptions, and the server enforces them.
+  # Responses need additionalProperties, or Java clients reject the fields that later versions add.
   schemas:
     Key:
       description: 1 to 4,096 bytes.
@@ -762,17 +763,9 @@ components:
       description: Bytes in standard base64, with padding.
       type: string
       contentEncoding: base64
-      pattern: ^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$
-    Base64Key:
-      description: A key in standard base64, with padding.
-      type: string
-      contentEncoding: base64
-      minLength: 4
-      pattern: ^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$
     Flag:
-      description: On if present, with the value `true` or none. To turn it off, omit it.
+      description: Off by default. A parameter without a value counts as `true`.
       type: boolean
-      enum: [true]
     Duration:
       description: A positive duration with a unit, such as `500ms` or `1m30s`.
       type: string
@@ -815,15 +808,16 @@ components:
 
     # Reads
     Value:
+      description: Has `value`, or `value_base64` if the value is not UTF-8.
       type: object
+      additionalProperties: true
       properties:
         value: {type: string}
         value_base64: {$ref: "#/components/schemas/Base64"}
-      allOf:
-        - oneOf: [{required: [value]}, {required: [value_base64]}]
     Item:
       description: A key and its state. A missing or deleted key has only its name and `found`.
       type: object
+      additionalProperties: true
       properties:
         key: {$ref: "#/components/schemas/Key"}
         key_base64: {$ref: "#/components/schemas/Base64"}
@@ -841,11 +835,10 @@ components:
         queued:
           description: The key is a lock that is being handed over to a waiter. Present only from `POST /kv/get`.
           type: boolean
-      allOf:
-        - oneOf: [{required: [key]}, {required: [key_base64]}]
     Page:
       description: A list has `items` and possibly `cursor`. Changes have `items`, `since` and `more`. A count has only `count`.
       type: object
+      additionalProperties: true
       properties:
         items:
           type: array
@@ -863,10 +856,6 @@ components:
           description: The number of keys in the whole range.
           type: integer
           format: int64
-      allOf:
-        - oneOf: [{required: [items]}, {required: [count]}]
-      dependentRequired:
-        since: [more]
     Keys:
       description: 1 to 1,000 keys in total, whose values take up to 64 MiB.
       type: object
@@ -879,15 +868,12 @@ components:
         keys_base64:
           type: array
           maxItems: 1000
-          items: {$ref: "#/components/schemas/Base64Key"}
-      allOf:
-        - anyOf:
-            - {required: [keys], properties: {keys: {minItems: 1}}}
-            - {required: [keys_base64], properties: {keys_base64: {minItems: 1}}}
+          items: {$ref: "#/components/schemas/Base64"}
       examples:
         - keys: [colour, size]
     Items:
       type: object
+      additionalProperties: true
       required: [items]
       properties:
         items:
@@ -896,6 +882,7 @@ components:
 
     # Writes
     KeyValue:
+      description: Needs either `value` or `value_base64`.
       type: object
       additionalProperties: false
       required: [key]
@@ -904,8 +891,6 @@ components:
         value: {type: string}
         value_base64: {$ref: "#/components/schemas/Base64"}
         ttl: {$ref: "#/components/schemas/TTL"}
-      allOf:
-        - oneOf: [{required: [value]}, {required: [value_base64]}]
       examples:
         - {key: colour, value: blue}
     Transaction:
@@ -917,103 +902,70 @@ components:
       properties:
         if: {$ref: "#/components/schemas/Checks"}
         then: {$ref: "#/components/schemas/Operations"}
-      allOf:
-        - $ref: "#/components/schemas/NotEmpty"
       examples:
         - if: [{key: stock/7, exists: false}]
           then: [{put: stock/7, value: "3"}, {add: stock/kinds, by: 1}]
-    NotEmpty:
-      description: A transaction has at least one check or write.
-      type: object
-      anyOf:
-        - {required: [if], properties: {if: {minItems: 1}}}
-        - {required: [then], properties: {then: {minItems: 1}}}
     Checks:
       type: array
       maxItems: 10000
       items: {$ref: "#/components/schemas/Check"}
     Check:
-      description: Requires that a key has this ETag, or that it does or doesn't exist. Needs read permission.
+      description: A condition on `key` or `key_base64`, given as either `etag` or `exists`. Needs read permission.
       type: object
       additionalProperties: false
       properties:
         key: {$ref: "#/components/schemas/Key"}
-        key_base64: {$ref: "#/components/schemas/Base64Key"}
+        key_base64: {$ref: "#/components/schemas/Base64"}
         etag:
           description: The key's ETag. The quotes are optional.
           type: string
           pattern: ^"?[1-9][0-9]{0,18}"?$
         exists: {type: boolean}
-      allOf:
-        - oneOf: [{required: [key]}, {required: [key_base64]}]
-        - oneOf: [{required: [etag]}, {required: [exists]}]
     Operations:
       type: array
       maxItems: 10000
-      items:
-        oneOf:
-          - $ref: "#/components/schemas/Put"
-          - $ref: "#/components/schemas/Delete"
-          - $ref: "#/components/schemas/Add"
-          - $ref: "#/components/schemas/Touch"
-          - $ref: "#/components/schemas/DeletePrefix"
-    Put:
+      items: {$ref: "#/components/schemas/Operation"}
+    Operation:
+      description: |
+        One write. Set exactly one of `put`, `delete`, `add`, `touch` and `delete_prefix`, or its
+        `_base64` variant, and only the other fields that it takes.
       type: object
       additionalProperties: false
       properties:
-        put: {$ref: "#/components/schemas/Key"}
-        put_base64: {$ref: "#/components/schemas/Base64Key"}
+        put:
+          description: The key to write. Takes either `value` or `value_base64`, and optionally `ttl`.
+          type: string
+        put_base64: {$ref: "#/components/schemas/Base64"}
+        delete:
+          description: The key to delete.
+          type: string
+        delete_base64: {$ref: "#/components/schemas/Base64"}
+        add:
+          description: |
+            The key whose decimal value to increase by `by`. A missing key counts as 0, and only then does
+            the optional `ttl` apply. Needs read permission too.
+          type: string
+        add_base64: {$ref: "#/components/schemas/Base64"}
+        touch:
+          description: |
+            The key that gets a new `ttl`, without a change to its value or ETag. If it doesn't exist, the
+            transaction fails with 412.
+          type: string
+        touch_base64: {$ref: "#/components/schemas/Base64"}
+        delete_prefix:
+          description: Deletes all keys with this prefix, or fails if there are more than 10,000. An empty prefix matches every key.
+          type: string
+        delete_prefix_base64: {$ref: "#/components/schemas/Base64"}
         value: {type: string}
         value_base64: {$ref: "#/components/schemas/Base64"}
-        ttl: {$ref: "#/components/schemas/TTL"}
-      allOf:
-        - oneOf: [{required: [put]}, {required: [put_base64]}]
-        - oneOf: [{required: [value]}, {required: [value_base64]}]
-    Delete:
-      type: object
-      additionalProperties: false
-      properties:
-        delete: {$ref: "#/components/schemas/Key"}
-        delete_base64: {$ref: "#/components/schemas/Base64Key"}
-      allOf:
-        - oneOf: [{required: [delete]}, {required: [delete_base64]}]
-    Add:
-      description: Adds to a decimal value. A missing key counts as 0, and only then does `ttl` apply. Needs read permission too.
-      type: object
-      additionalProperties: false
-      required: [by]
-      properties:
-        add: {$ref: "#/components/schemas/Key"}
-        add_base64: {$ref: "#/components/schemas/Base64Key"}
         by:
           description: Written without a decimal point or an exponent.
           type: integer
           format: int64
         ttl: {$ref: "#/components/schemas/TTL"}
-      allOf:
-        - oneOf: [{required: [add]}, {required: [add_base64]}]
-    Touch:
-      description: Sets a new TTL without changing the value or ETag. If the key doesn't exist, the transaction fails with 412.
-      type: object
-      additionalProperties: false
-      required: [ttl]
-      properties:
-        touch: {$ref: "#/components/schemas/Key"}
-        touch_base64: {$ref: "#/components/schemas/Base64Key"}
-        ttl: {$ref: "#/components/schemas/TTL"}
-      allOf:
-        - oneOf: [{required: [touch]}, {required: [touch_base64]}]
-    DeletePrefix:
-      description: Deletes all keys with the prefix, or fails if there are more than 10,000. An empty prefix matches every key.
-      type: object
-      additionalProperties: false
-      properties:
-        delete_prefix: {type: string, maxLength: 4096}
-        delete_prefix_base64: {$ref: "#/components/schemas/Base64"}
-      allOf:
-        - oneOf: [{required: [delete_prefix]}, {required: [delete_prefix_base64]}]
     TransactionResults:
       type: object
+      additionalProperties: true
       required: [results]
       properties:
         results:
@@ -1023,6 +975,7 @@ components:
     OperationResult:
       description: Empty for `delete` and `touch`.
       type: object
+      additionalProperties: true
       properties:
         etag: {$ref: "#/components/schemas/ETag"}
         value:
@@ -1042,49 +995,28 @@ components:
           type: array
           minItems: 1
           maxItems: 1000
-          items:
-            oneOf:
-              - $ref: "#/components/schemas/BatchPut"
-              - $ref: "#/components/schemas/BatchDelete"
-              - $ref: "#/components/schemas/BatchTransaction"
+          items: {$ref: "#/components/schemas/BatchWrite"}
       examples:
         - writes: [{idempotency_key: c41d, put: stock/8, value: "5"}]
-    BatchPut:
+    BatchWrite:
+      description: A `put` or a `delete` as in a transaction, or a whole transaction with `if` and `then`.
       type: object
       additionalProperties: false
       required: [idempotency_key]
       properties:
         idempotency_key: {$ref: "#/components/schemas/IdempotencyKey"}
         put: {$ref: "#/components/schemas/Key"}
-        put_base64: {$ref: "#/components/schemas/Base64Key"}
+        put_base64: {$ref: "#/components/schemas/Base64"}
         value: {type: string}
         value_base64: {$ref: "#/components/schemas/Base64"}
         ttl: {$ref: "#/components/schemas/TTL"}
-      allOf:
-        - oneOf: [{required: [put]}, {required: [put_base64]}]
-        - oneOf: [{required: [value]}, {required: [value_base64]}]
-    BatchDelete:
-      type: object
-      additionalProperties: false
-      required: [idempotency_key]
-      properties:
-        idempotency_key: {$ref: "#/components/schemas/IdempotencyKey"}
         delete: {$ref: "#/components/schemas/Key"}
-        delete_base64: {$ref: "#/components/schemas/Base64Key"}
-      allOf:
-        - oneOf: [{required: [delete]}, {required: [delete_base64]}]
-    BatchTransaction:
-      type: object
-      additionalProperties: false
-      required: [idempotency_key]
-      properties:
-        idempotency_key: {$ref: "#/components/schemas/IdempotencyKey"}
+        delete_base64: {$ref: "#/components/schemas/Base64"}
         if: {$ref: "#/components/schemas/Checks"}
         then: {$ref: "#/components/schemas/Operations"}
-      allOf:
-        - $ref: "#/components/schemas/NotEmpty"
     BatchResults:
       type: object
+      additionalProperties: true
       required: [results]
       properties:
         results:
@@ -1093,14 +1025,12 @@ components:
     BatchResult:
       description: The status, ETag and body that the write would have received by itself. An empty body is omitted.
       type: object
+      additionalProperties: true
       required: [status]
       properties:
         status: {type: integer}
         etag: {$ref: "#/components/schemas/ETag"}
-        body:
-          oneOf:
-            - $ref: "#/components/schemas/TransactionResults"
-            - $ref: "#/components/schemas/Problem"
+        body: {$ref: "#/components/schemas/BatchResultBody"}
         replayed:
           description: This is the stored result of an earlier attempt.
           type: boolean
@@ -1108,10 +1038,24 @@ components:
           description: Present if the write failed but may have been applied.
           type: string
           enum: [unknown]
+    BatchResultBody:
+      description: A transaction's `results` if the status is 200, and otherwise the fields of a `Problem`.
+      type: object
+      additionalProperties: true
+      properties:
+        results:
+          type: array
+          items: {$ref: "#/components/schemas/OperationResult"}
+        error: {type: string}
+        message: {type: string}
+        failed:
+          type: array
+          items: {$ref: "#/components/schemas/FailedCheck"}
 
     # Errors
     Problem:
       type: object
+      additionalProperties: true
       required: [error, message]
       properties:
         error:
@@ -1128,9 +1072,8 @@ components:
     FailedCheck:
       description: A key and, if it exists, its current ETag.
       type: object
+      additionalProperties: true
       properties:
         key: {$ref: "#/components/schemas/Key"}
         key_base64: {$ref: "#/components/schemas/Base64"}
         etag: {$ref: "#/components/schemas/ETag"}
-      allOf:
-        - oneOf: [{required: [key]}, {required: [key_base64]}]

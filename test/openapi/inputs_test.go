@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"maps"
 	"net/http"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -52,23 +54,17 @@ func TestDescriptionListsEveryInput(t *testing.T) {
 		compareNames(t, "headers of "+r.line, headers, acceptedNames(c, r.with("Dengine-Unknown: 1")))
 	}
 
-	for _, object := range []struct {
-		request request
-		schemas []string
-	}{
-		{req("POST /kv", `{"unknown":1}`), []string{"KeyValue"}},
-		{req("POST /kv/get", `{"unknown":1}`), []string{"Keys"}},
-		{req("POST /kv/txn", `{"unknown":1}`), []string{"Transaction"}},
-		{req("POST /kv/txn", `{"if":[{"unknown":1}]}`), []string{"Check"}},
-		{req("POST /kv/txn", `{"then":[{"unknown":1}]}`), []string{"Put", "Delete", "Add", "Touch", "DeletePrefix"}},
-		{req("POST /kv/batch", `{"unknown":1}`), []string{"Batch"}},
-		{req("POST /kv/batch", `{"writes":[{"unknown":1}]}`), []string{"BatchPut", "BatchDelete", "BatchTransaction"}},
+	for schema, r := range map[string]request{
+		"KeyValue":    req("POST /kv", `{"unknown":1}`),
+		"Keys":        req("POST /kv/get", `{"unknown":1}`),
+		"Transaction": req("POST /kv/txn", `{"unknown":1}`),
+		"Check":       req("POST /kv/txn", `{"if":[{"unknown":1}]}`),
+		"Operation":   req("POST /kv/txn", `{"then":[{"unknown":1}]}`),
+		"Batch":       req("POST /kv/batch", `{"unknown":1}`),
+		"BatchWrite":  req("POST /kv/batch", `{"writes":[{"unknown":1}]}`),
 	} {
-		fields := make(openapi3.Schemas)
-		for _, name := range object.schemas {
-			maps.Copy(fields, c.doc.Components.Schemas[name].Value.Properties)
-		}
-		compareNames(t, "fields of "+object.schemas[0], slices.Collect(maps.Keys(fields)), acceptedNames(c, object.request))
+		fields := c.doc.Components.Schemas[schema].Value.Properties
+		compareNames(t, "fields of "+schema, slices.Collect(maps.Keys(fields)), acceptedNames(c, r))
 	}
 }
 
@@ -105,5 +101,31 @@ func TestDescriptionHasTheCurrentVersion(t *testing.T) {
 	t.Parallel()
 	if got := loadDescription(t).Info.Version; got != buildinfo.Version() {
 		t.Errorf("info.version in %s = %s, want %s", descriptionPath, got, buildinfo.Version())
+	}
+}
+
+// This catches the constructs that have broken generated clients, without running "make generators".
+func TestDescriptionHasOnlyPlainShapes(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../" + descriptionPath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, keyword := range regexp.MustCompile(`\b(oneOf|anyOf|allOf|not|dependentRequired):`).FindAll(text, -1) {
+		t.Errorf("found %s state the rule in a description instead", keyword)
+	}
+
+	doc, err := openapi3.NewLoader().LoadFromData(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, schema := range doc.Components.Schemas {
+		s := schema.Value
+		if len(s.Enum) > 0 && !s.Type.Is(openapi3.TypeString) {
+			t.Errorf("%s has an enum, but is not a string", name)
+		}
+		if len(s.Properties) > 0 && s.AdditionalProperties.Has == nil {
+			t.Errorf("%s needs additionalProperties: true in a response, or false in a request", name)
+		}
 	}
 }

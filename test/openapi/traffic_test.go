@@ -56,6 +56,7 @@ func TestTrafficMatchesDescription(t *testing.T) {
 		checkReads(c)
 		checkLists(c)
 		checkMalformedRequests(c)
+		checkRules(c)
 		checkTokens(c, powerless)
 		checkSizeLimits(c)
 	}
@@ -169,6 +170,7 @@ func checkLists(c *checker) {
 		c.valid(200, r.query("cursor="+page.Cursor))
 		c.valid(200, r.query("start=a&end=az&limit=1000&reverse=true&keys_only=true"))
 		c.valid(200, r.query("count=true"))
+		c.valid(200, r.query("reverse=false&keys_only=false&count=false&since="))
 		c.valid(200, r.query("wait=1s&since="+page.Since))
 		c.valid(410, r.query("since=unknown"))
 		c.valid(400, r.query("count&reverse"))
@@ -183,22 +185,33 @@ func checkMalformedRequests(c *checker) {
 	for _, r := range writes {
 		c.invalid(400, r.with("Idempotency-Key: "+strings.Repeat("k", 256)))
 	}
-	for _, query := range []string{"limit=0", "limit=1001", "reverse=false", "wait=5", "max_staleness=0ms"} {
+	for _, query := range []string{"limit=0", "limit=1001", "reverse=no", "wait=5", "max_staleness=0ms"} {
 		c.invalid(400, listReads[0].query(query))
 	}
 	c.invalid(400, req("PUT /kv/a", "", "If-Match: 49"))
 
 	for _, path := range []string{"/kv", "/kv/get", "/kv/txn", "/kv/batch"} {
-		c.invalid(400, req("POST "+path, `{}`))
+		c.invalid(400, req("POST "+path, `{"unknown":1}`))
 		c.invalid(415, req("POST "+path, `{}`, "Content-Type: text/plain"))
 	}
-	for _, fields := range []string{`"value":1`, `"value_base64":"/w"`, `"value":"","value_base64":""`, `"value":"","ttl":30`} {
+	for _, fields := range []string{`"value":1`, `"value":"","ttl":30`} {
 		c.invalid(400, req("POST /kv", `{"key":"a",`+fields+`}`))
 	}
-	for _, operation := range []string{`{"put":"a"}`, `{"add":"a"}`, `{"touch":"a"}`, `{"delete":"a","ttl":"1h"}`, `{"delete":""}`} {
-		c.invalid(400, req("POST /kv/txn", `{"then":[`+operation+`]}`))
+}
+
+// The description states these rules only in words, so it is up to the server to enforce them.
+func checkRules(c *checker) {
+	c.valid(400, req("POST /kv/get", `{}`))
+	c.valid(400, req("POST /kv/txn", `{}`))
+	for _, fields := range []string{`"ttl":"1h"`, `"value_base64":"/w"`, `"value":"","value_base64":""`} {
+		c.valid(400, req("POST /kv", `{"key":"a",`+fields+`}`))
 	}
-	c.invalid(400, req("POST /kv/txn", `{"if":[{"key":"a"}]}`))
+	for _, operation := range []string{
+		`{}`, `{"put":"a"}`, `{"add":"a"}`, `{"touch":"a"}`, `{"delete":"a","ttl":"1h"}`, `{"delete":""}`, `{"delete":"a","delete_prefix":"b"}`,
+	} {
+		c.valid(400, req("POST /kv/txn", `{"then":[`+operation+`]}`))
+	}
+	c.valid(400, req("POST /kv/txn", `{"if":[{"key":"a"}]}`))
 }
 
 func checkTokens(c *checker, powerless string) {
@@ -218,7 +231,7 @@ func checkSizeLimits(c *checker) {
 	}
 	c.invalid(413, req("POST /kv", `{"key":"`+key+`","value":""}`))
 	c.invalid(413, req("POST /kv/get", `{"keys":["`+key+`"]}`))
-	c.invalid(413, req("POST /kv/txn", `{"then":[{"delete":"`+key+`"}]}`))
+	c.invalid(413, req("POST /kv/txn", `{"if":[{"key":"`+key+`","exists":true}]}`))
 
 	const write = `{"idempotency_key":"k","delete":"a"}`
 	c.invalid(413, req("POST /kv/batch", `{"writes":[`+strings.Repeat(write+",", 1000)+write+`]}`))
