@@ -17,7 +17,7 @@ from ._errors import Unavailable
 from ._lease import Lease
 from ._lock import Lock, Registration
 from ._stop import Stop, Stopped
-from ._values import Data, Duration, Item, encode_range, to_bytes, to_int, to_item, to_key, to_seconds, to_timeout
+from ._values import Data, Duration, Item, encode_range, to_bytes, to_int, to_item, to_key, to_limit, to_seconds, to_timeout
 from ._watch import Watch
 from ._writes import transact
 
@@ -143,32 +143,31 @@ class Client:
         return transact(self._cluster, writes, checks)
 
     def list(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None,
-             reverse: bool = False, keys_only: bool = False) -> Iterator[Item]:
+             reverse: bool = False, keys_only: bool = False, limit: int | None = None) -> Iterator[Item]:
         """Yields the keys with the given prefix, in byte order, or in descending order if reverse is true.
 
         start is the lowest key and end is the key to stop before, even in reverse. Both must start with the
-        prefix. If keys_only is true, the values are not downloaded, and each item's value is empty. Nodes of
-        version 0.1.0 reject end, reverse and keys_only with the code "bad_request".
+        prefix. If keys_only is true, the values are not downloaded, and each item's value is empty. limit is
+        the most keys to yield in total.
 
         Keys are fetched in pages of up to 1,000. Each page is a consistent snapshot, and the timeout
         applies to each page separately.
         """
         query = encode_range(prefix, start, end, reverse, keys_only)
-        while query:
-            items, query = self._read_page(query)
+        remaining = to_limit(limit)
+        while query and remaining > 0:
+            items, query = self._read_page(query, remaining)
+            remaining -= len(items)
             yield from items
 
     def count(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None) -> int:
-        """Returns the number of keys that list() would yield, from a consistent snapshot and without reading them.
-
-        Nodes of version 0.1.0 reject it with the code "bad_request".
-        """
+        """Returns the number of keys that list() would yield, from a consistent snapshot and without reading them."""
         path = f"/kv?count&consistency={self._consistency}&{encode_range(prefix, start, end)}"
         return int(self._cluster.send_json(path, "count", Limits())["count"])
 
-    def _read_page(self, query: str) -> tuple[builtins.list[Item], str]:
-        """Returns a page of keys and the query for the next page, which is empty after the last one."""
-        path = f"/kv?limit=1000&consistency={self._consistency}&{query}"
+    def _read_page(self, query: str, limit: float) -> tuple[builtins.list[Item], str]:
+        """Returns a page of up to limit keys and the query for the next page, which is empty after the last one."""
+        path = f"/kv?limit={min(limit, 1000)}&consistency={self._consistency}&{query}"
         page = self._cluster.send_json(path, "items", Limits())
         next_query = urlencode({"cursor": page["cursor"]}) if "cursor" in page else ""
         return [to_item(fields) for fields in page["items"]], next_query

@@ -16,17 +16,28 @@ _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch"
 _RESULT_FIELDS = {"put_base64": ["etag"], "add_base64": ["value"], "delete_prefix_base64": ["deleted"]}
 
 
-class Item(NamedTuple):
+class _ItemFields(NamedTuple):
+    key: str
+    value: bytes
+    etag: int
+
+
+class Item(_ItemFields):
     """A key and its value.
 
     value holds the stored bytes, and text is the same value as a str. etag is the value's revision;
     revisions increase with every write to the cluster. Keys are decoded with errors="surrogateescape", so
     even a key that is not valid UTF-8 can be passed back to any method.
+
+    ttl is the number of seconds that the key had left when it was read, or None if it doesn't expire. It is
+    not part of the tuple, so two reads of the same revision are equal.
     """
 
-    key: str
-    value: bytes
-    etag: int
+    ttl: float | None = None
+
+    def __repr__(self) -> str:
+        fields = super().__repr__()
+        return fields if self.ttl is None else f"{fields[:-1]}, ttl={self.ttl})"
 
     @property
     def text(self) -> str:
@@ -72,6 +83,14 @@ def to_int(number: int, name: str) -> int:
     if isinstance(number, bool) or not isinstance(number, int):
         raise TypeError(f"{name} is {type(number).__name__}: want int")
     return number
+
+
+def to_limit(limit: int | None) -> float:
+    if limit is None:
+        return math.inf
+    if to_int(limit, "limit") < 1:
+        raise ValueError(f"limit is {limit}: want a positive number, or None for no limit")
+    return limit
 
 
 def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
@@ -134,7 +153,15 @@ def encode_range(prefix: Data, start: Data | None, end: Data | None, reverse: bo
 
 def to_item(fields: Mapping[str, Any]) -> Item:
     """Decodes an item or failed check from a response. Its etag is 0 if the key does not exist."""
-    return Item(to_key(_field(fields, "key")), _field(fields, "value"), parse_etag(fields.get("etag", "0")))
+    item = Item(to_key(_field(fields, "key")), _field(fields, "value"), parse_etag(fields.get("etag", "0")))
+    return with_ttl(item, fields.get("ttl"))
+
+
+def with_ttl(item: Item, ttl: str | None) -> Item:
+    """Sets an item's TTL from the API's form, such as "7.2s", and returns the item."""
+    if ttl:
+        item.ttl = float(ttl.removesuffix("s"))
+    return item
 
 
 def _field(fields: Mapping[str, Any], name: str) -> bytes:

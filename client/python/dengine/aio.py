@@ -35,7 +35,7 @@ from ._cluster import DEFAULT_TIMEOUT
 from ._errors import Unavailable
 from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
-from ._values import Data, Duration, Item, encode_range, to_bytes, to_seconds, to_timeout
+from ._values import Data, Duration, Item, encode_range, to_bytes, to_limit, to_seconds, to_timeout
 
 __all__ = ["Client", "Lock", "Watch"]
 
@@ -110,11 +110,13 @@ class Client:
         return await self._run(lambda: self._db.txn(writes, *checks))
 
     async def list(self, prefix: Data = "", *, start: Data | None = None, end: Data | None = None,
-                   reverse: bool = False, keys_only: bool = False) -> AsyncIterator[Item]:
+                   reverse: bool = False, keys_only: bool = False, limit: int | None = None) -> AsyncIterator[Item]:
         """Yields the keys with the given prefix, from start up to but excluding end. Use it with async for."""
         query = encode_range(prefix, start, end, reverse, keys_only)
-        while query:
-            items, query = await self._run(functools.partial(self._db._read_page, query))
+        remaining = to_limit(limit)
+        while query and remaining > 0:
+            items, query = await self._run(functools.partial(self._db._read_page, query, remaining))
+            remaining -= len(items)
             for item in items:
                 yield item
 
