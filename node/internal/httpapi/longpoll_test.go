@@ -25,7 +25,8 @@ func startLongPoll(c *clustertest.Client, path string, headers ...string) <-chan
 		done <- resp
 	}()
 
-	waitForLongPolls(c, before+1)
+	// An earlier poll is not counted between two of its waits, so before may be too low.
+	harness.Until(c.T, "the long poll to start", func() bool { return c.API.LongPolls() > before })
 	return done
 }
 
