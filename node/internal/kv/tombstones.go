@@ -50,7 +50,7 @@ func (t *tombstones) add(key string) {
 	t.bytes += len(key) + tombstoneOverhead
 
 	if t.tailBytes >= runBytes {
-		list := slices.Clone(t.tail) // drop the spare capacity
+		list := packTombstones(t.tail)
 		t.runs = append(t.runs, &tombstoneRun{list, sync.OnceValue(func() []uint16 { return keyOrder(list, "") })})
 		t.tail, t.tailBytes = nil, 0
 	}
@@ -64,6 +64,22 @@ func (t *tombstones) add(key string) {
 			t.runs, t.forgotten = slices.Clone(t.runs[1:]), 0
 		}
 	}
+}
+
+// packTombstones returns a copy of list whose keys share one allocation. Separate ones would fragment
+// the heap, as records do; see Machine.Repack.
+func packTombstones(list []tombstone) []tombstone {
+	keys := make([]string, len(list))
+	for i := range list {
+		keys[i] = list[i].key
+	}
+
+	rest := strings.Join(keys, "")
+	list = slices.Clone(list)
+	for i, key := range keys {
+		list[i].key, rest = rest[:len(key)], rest[len(key):]
+	}
+	return list
 }
 
 // keyOrder returns the positions in list of the keys under prefix, sorted by key.

@@ -138,6 +138,13 @@ func (s *State) View() *kv.View {
 	return s.machine.View()
 }
 
+// Repack takes one step of a pass that compacts the records in memory; see kv.Machine.Repack.
+func (s *State) Repack(c *kv.RepackCursor) (done bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.machine.Repack(c)
+}
+
 // AppliedAt returns when the last command entry was applied, or the zero time if none has been.
 func (s *State) AppliedAt() time.Time {
 	s.mu.RLock()
