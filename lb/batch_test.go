@@ -46,17 +46,24 @@ func TestBatchIsReplayedWhenLeaderHangs(t *testing.T) {
 
 func TestBatchWaitsForLeaderUnlessFailFastIsSet(t *testing.T) {
 	t.Parallel()
+	checkBatchWaitsForLeader(t, "/kv/batch")
+	checkBatchWaitsForLeader(t, "/kv/batch?failfast=false")
+}
+
+func checkBatchWaitsForLeader(t *testing.T, target string) {
 	dc := startDedupCluster(t)
 	cfg := config(dc.nodes...)
 	cfg.HoldTimeout = 5 * time.Minute
 	bal := dc.startBalancer(t, cfg)
 	dc.nodes[0].becomeFollower(3)
-	pending := doAsync(client(t), "POST", bal.url("/kv/batch"), "{}")
+	pending := doAsync(client(t), "POST", bal.url(target), "{}")
 	eventually(t, "the batch to be held", func() bool { return bal.Status().Held.Now == 1 })
 
-	resp := do(t, client(t), "POST", bal.url("/kv/batch?failfast"), "{}")
-	if got := resp.header.Get("Dengine-Outcome"); got != "not-applied" {
-		t.Errorf("fail-fast batch sent with no leader: Dengine-Outcome = %q, want not-applied", got)
+	for _, query := range []string{"failfast", "failfast=", "failfast=true"} {
+		resp := do(t, client(t), "POST", bal.url("/kv/batch?"+query), "{}")
+		if got := resp.header.Get("Dengine-Outcome"); got != "not-applied" {
+			t.Errorf("batch sent with %s and no leader: Dengine-Outcome = %q, want not-applied", query, got)
+		}
 	}
 
 	dc.elect(dc.nodes[1], 4)

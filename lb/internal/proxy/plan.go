@@ -95,7 +95,8 @@ func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
 
 	// A batch takes no other parameters, so there is no need to parse the query.
 	const failFastBatch = protocol.PathBatch + "?" + protocol.ArgFailFast
-	if endpoint == protocol.EndpointBatch && bytes.HasPrefix(head.Target, []byte(failFastBatch)) {
+	value, hasFlag := bytes.CutPrefix(head.Target, []byte(failFastBatch))
+	if endpoint == protocol.EndpointBatch && hasFlag && !bytes.HasPrefix(value, []byte("=false")) {
 		p.holdTimeout = min(settings.HoldTimeout, protocol.FailFastHold)
 	}
 	return p
