@@ -142,7 +142,7 @@ func (n *Node) awaitAbsent(ctx context.Context, key string) bool {
 		}
 
 		seen := kv.Check{Range: kv.Range{Key: key}, Summary: kv.Summary{Count: 1, Rev: item.Rev}}
-		if n.state.AwaitChange(ctx, []kv.Check{seen}, nil) != nil {
+		if _, err := n.state.AwaitChange(ctx, []kv.Check{seen}, nil); err != nil {
 			return false
 		}
 	}

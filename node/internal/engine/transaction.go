@@ -336,7 +336,7 @@ func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) erro
 		if err := n.Group.Check(consensus.InService); err != nil {
 			return err
 		}
-		if err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, consensus.ErrInterrupted) {
+		if _, err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, consensus.ErrInterrupted) {
 			return err
 		}
 	}
@@ -344,8 +344,8 @@ func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) erro
 
 // AwaitChange blocks until one of the checks fails on this node. It returns early with
 // context.Cause(ctx) if ctx is done, ErrClosed if the node stops, or ErrInterrupted if interrupt is
-// closed.
-func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
+// closed. unchangedUntil is a log index at which the checks still passed, or zero if unknown.
+func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) (unchangedUntil uint64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stop := context.AfterFunc(n.Context(), func() { cancel(consensus.ErrClosed) })

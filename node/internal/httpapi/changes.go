@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -33,6 +34,11 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		}
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
+		}
+
+		// It doesn't matter if the node has forgotten what was removed elsewhere while the poll waited.
+		if r.query.value(protocol.ArgWait) != nil {
+			since = since.UnchangedUntil(getConnState(x).poll.unchangedUntil)
 		}
 
 		var changes engine.Changes

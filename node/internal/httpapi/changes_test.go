@@ -85,6 +85,40 @@ func TestClientCanListKeysChangedSinceItsLastRequest(t *testing.T) {
 	}
 }
 
+func TestWatcherIsNotAffectedByDeletionsElsewhere(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t)
+	c.Write("p/a", "1")
+	c.Write("p/b", "1")
+	_, since := parseChanges(t, c.Do("GET", "/kv?prefix=p/&since=", ""))
+
+	var puts []string
+	for i := range 240 {
+		puts = append(puts, fmt.Sprintf(`{"put":"q/%04000d","value":""}`, i))
+	}
+	deleteElsewhere := func() {
+		for range 10 { // more than the node remembers
+			wantStatus(t, "puts", c.Do("POST", "/kv/txn", `{"then":[`+strings.Join(puts, ",")+`]}`), 200)
+			wantStatus(t, "deletion", c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"q/"}]}`), 200)
+		}
+	}
+
+	deleteElsewhere()
+	if got, _ := parseChanges(t, c.Do("GET", "/kv?prefix=p/&wait=1ms&since="+since, "")); got != "" {
+		t.Errorf("changes to an unchanged prefix = %q, want none", got)
+	}
+
+	waiting := startLongPoll(c, "/kv?prefix=p/&wait=25s&since="+since)
+	deleteElsewhere()
+	c.Do("POST", "/kv/txn", `{"then":[{"delete":"p/a"},{"put":"p/c","value":"2"}]}`)
+	if got, _ := parseChanges(t, <-waiting); got != "-p/a p/c=2" {
+		t.Errorf("changes that ended the poll = %q, want -p/a p/c=2", got)
+	}
+
+	// This client was not connected when p/a was deleted.
+	wantError(t, "the old position", c.Do("GET", "/kv?prefix=p/&wait=25s&since="+since, ""), 410, "too_old")
+}
+
 func TestInvalidSinceParameterIsRejected(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })

@@ -37,6 +37,8 @@ type longPoll struct {
 	confirmation      // its err is also set if the poll fails in another way
 	expired      bool // state was confirmed after the deadline
 	isNext       bool // the poll has reached the front of its queue
+
+	unchangedUntil uint64 // a log index at which the watched range had not yet changed
 }
 
 // suspended is a placeholder returned for suspended requests. It is never sent to a client.
@@ -146,7 +148,9 @@ func (a *API) awaitNews(ctx context.Context, poll *longPoll, seen kv.Check, wait
 	defer release()
 
 	if waiter == nil {
-		return a.node.AwaitChange(ctx, []kv.Check{seen}, poll.roleChanged)
+		index, err := a.node.AwaitChange(ctx, []kv.Check{seen}, poll.roleChanged)
+		poll.unchangedUntil = max(poll.unchangedUntil, index)
+		return err
 	}
 	err := a.node.AwaitVacancy(ctx, *waiter, poll.roleChanged)
 	poll.isNext = err == nil

@@ -9,7 +9,8 @@ import (
 // since the given position. A removed key is reported with the zero Item. It returns the new
 // position, or fails with ErrTooOld or ErrAhead. The caller must not modify the values.
 func (items Items) Changes(prefix string, since Position, visit func(key string, it Item)) (Position, error) {
-	if err := items.checkPosition(since); err != nil {
+	since, err := items.resume(prefix, since)
+	if err != nil {
 		return Position{}, err
 	}
 
@@ -19,7 +20,7 @@ func (items Items) Changes(prefix string, since Position, visit func(key string,
 	for key, it := range items.changedAfter(since.base, prefix, since.next) {
 		visit(key, it)
 	}
-	return items.position(), nil
+	return items.position(prefix), nil
 }
 
 // ChangesPage is like Changes but stops after one page. Once more is false, a client
@@ -27,7 +28,8 @@ func (items Items) Changes(prefix string, since Position, visit func(key string,
 func (items Items) ChangesPage(
 	prefix string, since Position, p Paging, visit func(key string, it Item),
 ) (next Position, more bool, err error) {
-	if err := items.checkPosition(since); err != nil {
+	since, err = items.resume(prefix, since)
+	if err != nil {
 		return Position{}, false, err
 	}
 
@@ -35,7 +37,7 @@ func (items Items) ChangesPage(
 	if pageFull {
 		next = Position{base: since.base, round: since.round, next: key, newest: items.index}
 		if since.next == "" {
-			next.round = items.position().base
+			next.round = stamp{items.rev, items.index}
 		}
 		return next, true, nil
 	}
@@ -44,25 +46,33 @@ func (items Items) ChangesPage(
 		// Keys on earlier pages have changed in the meantime, so start another round.
 		return Position{base: since.round, newest: items.index}, true, nil
 	}
-	return items.position(), false, nil
+	return items.position(prefix), false, nil
 }
 
 // position returns the position of a client that is fully up to date.
-func (items Items) position() Position {
-	return Position{base: stamp{items.rev, items.index}, newest: items.index}
+func (items Items) position(prefix string) Position {
+	count := items.Summarize(Range{Key: prefix, IsPrefix: true}).Count
+	return Position{base: stamp{items.rev, items.index}, newest: items.index, count: count, hasCount: true}
 }
 
-// checkPosition returns an error if the changes since p cannot be listed in full.
-func (items Items) checkPosition(p Position) error {
+// resume returns the position from which to list the changes since p, or an error if they cannot be
+// listed in full.
+func (items Items) resume(prefix string, p Position) (Position, error) {
 	if p.newest > items.index {
-		return ErrAhead
+		return p, ErrAhead
 	}
-	for _, s := range [...]stamp{p.base, p.round} {
-		if s != (stamp{}) && s.index < items.tombstones.floor {
-			return ErrTooOld
-		}
+
+	isForgotten := func(s stamp) bool { return s != stamp{} && s.index < items.tombstones.floor }
+	if !isForgotten(p.base) && !isForgotten(p.round) {
+		return p, nil
 	}
-	return nil
+
+	// The forgotten removals don't matter if the prefix has as many keys as before, and none is newer.
+	now := items.Summarize(Range{Key: prefix, IsPrefix: true})
+	if p.hasCount && now.Count == p.count && now.Rev <= p.base.rev {
+		return items.position(prefix), nil
+	}
+	return p, ErrTooOld
 }
 
 // changedOnEarlierPages yields the keys that the current round has already passed and that have

@@ -169,6 +169,41 @@ func TestChangeHistoryIsNotRestoredFromSnapshot(t *testing.T) {
 	}
 }
 
+// Loading a snapshot forgets every removal, just as a flood of them under another prefix does.
+func TestUnchangedPrefixNeedsNoHistory(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		prefix  string
+		changes []kv.Command
+		want    error
+	}{
+		"unchanged":           {"p/", nil, nil},
+		"empty":               {"empty/", nil, nil},
+		"created and removed": {"p/", []kv.Command{put("p/c", ""), del("p/c")}, nil},
+		"oldest removed":      {"p/", []kv.Command{del("p/a")}, kv.ErrTooOld},
+		"all removed":         {"p/", []kv.Command{del("p/a"), del("p/b")}, kv.ErrTooOld},
+		"one replaced":        {"p/", []kv.Command{del("p/a"), put("p/c", "")}, kv.ErrTooOld},
+	} {
+		m := new(kv.Machine)
+		apply(m, put("p/a", ""), put("p/b", ""), put("q", ""))
+		client := newMirror(test.prefix)
+		_, _, _ = client.read(t, m.Items(), 10)
+		apply(m, append(test.changes, del("q"))...)
+
+		m = roundTrip(t, m)
+		for _, limit := range []int{0, 10} {
+			old := *client
+			keys, _, err := old.read(t, m.Items(), limit)
+			if !errors.Is(err, test.want) {
+				t.Errorf("%s, limit %d: error = %v, want %v", name, limit, err, test.want)
+			}
+			if len(keys) > 0 {
+				t.Errorf("%s, limit %d: changed keys = %q, want none", name, limit, keys)
+			}
+		}
+	}
+}
+
 // Many short keys grow the tombstone list's backing array. Long keys that are trimmed later must
 // not stay pinned in its unused part. This test measures the heap, so it cannot run in parallel.
 func TestTombstoneMemoryIsBounded(t *testing.T) {
@@ -182,7 +217,8 @@ func TestTombstoneMemoryIsBounded(t *testing.T) {
 	client := newMirror("k")
 	for range 4 {
 		_, _, _ = client.read(t, m.Items(), 0)
-		for range 2048 { // exactly 8 MiB
+		apply(m, put("kept", "")) // an unchanged prefix would need no tombstones
+		for range 2048 {          // exactly 8 MiB
 			apply(m, put(long, ""), del(long))
 		}
 		old := *client

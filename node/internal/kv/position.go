@@ -28,6 +28,18 @@ type Position struct {
 	round  stamp  // keys before next are at least this recent
 	next   string // first key of the next page; empty between rounds
 	newest uint64 // log index of the newest state that any page was read from
+
+	// count is the number of keys under the prefix at base. It is known only if the client's copy
+	// was consistent then.
+	count    uint64
+	hasCount bool
+}
+
+// UnchangedUntil moves p forward to a log index. The caller must know that its prefix had not changed
+// by then, and p must not be partial.
+func (p Position) UnchangedUntil(index uint64) Position {
+	p.base.index = max(p.base.index, index)
+	return p
 }
 
 // Index returns the log index that a node must have applied before it can resume from p.
@@ -51,6 +63,11 @@ func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 
 // Text encodes p as a token for clients. The result can be used in URLs and JSON without escaping.
 func (p Position) Text(cluster, prefix string) string {
+	if p.hasCount {
+		// The count takes the place of the round, whose revision 0.2.0 ignores between rounds.
+		p.round = stamp{p.count + 1, p.base.index}
+	}
+
 	b := appendUvarints(nil, p.base.rev, p.base.index, p.round.rev, p.round.index, p.newest)
 	if p.next != "" {
 		b = append(b, p.next[len(prefix):]...)
@@ -82,6 +99,9 @@ func ParsePosition(text, cluster, prefix string) (Position, error) {
 
 	if len(r.b) > 0 {
 		p.next = prefix + string(r.b)
+	} else if p.round.rev > 0 {
+		p.count, p.hasCount = p.round.rev-1, true
+		p.round = stamp{}
 	}
 	return p, nil
 }

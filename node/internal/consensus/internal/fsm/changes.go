@@ -21,7 +21,7 @@ type waiters struct {
 	count atomic.Int64 // number of active calls; writes skip the lock if it is zero
 
 	mu            sync.Mutex
-	byKey         map[watchKey]map[chan struct{}]bool
+	byKey         map[watchKey]map[chan uint64]bool
 	prefixLengths map[int]int // number of watched prefixes of each length
 }
 
@@ -33,9 +33,11 @@ func (s *State) HasWaiters() bool { return s.waiters.count.Load() > 0 }
 
 // AwaitChange blocks until any of the checks no longer matches its range's summary. If ctx is done
 // first, it returns the context's cause. interrupt may be nil.
-func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
+//
+// It also returns a log index at which the ranges had not yet changed, or zero if it knows of none.
+func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) (unchangedUntil uint64, err error) {
 	w := &s.waiters
-	wakeup := make(chan struct{}, 1)
+	wakeup := make(chan uint64, 1)
 	w.count.Add(1)
 	defer w.count.Add(-1)
 	defer w.remove(checks, wakeup)
@@ -43,25 +45,25 @@ func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-
 	for {
 		w.add(checks, wakeup) // register before checking so that we can't miss a change
 		if s.hasChanged(checks) {
-			return nil
+			return unchangedUntil, nil
 		}
 
 		select {
-		case <-wakeup:
+		case unchangedUntil = <-wakeup:
 		case <-interrupt:
-			return ErrInterrupted
+			return unchangedUntil, ErrInterrupted
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return unchangedUntil, context.Cause(ctx)
 		}
 	}
 }
 
 // Subscribe returns a channel that receives a value at the next change to key, even if a later change
 // undoes it. The caller must call unsubscribe.
-func (s *State) Subscribe(key string) (changed <-chan struct{}, unsubscribe func()) {
+func (s *State) Subscribe(key string) (changed <-chan uint64, unsubscribe func()) {
 	w := &s.waiters
 	checks := []kv.Check{{Range: kv.Range{Key: key}}}
-	wakeup := make(chan struct{}, 1)
+	wakeup := make(chan uint64, 1)
 	w.count.Add(1)
 	w.add(checks, wakeup)
 
@@ -82,27 +84,27 @@ func (s *State) hasChanged(checks []kv.Check) bool {
 	return false
 }
 
-func (w *waiters) add(checks []kv.Check, wakeup chan struct{}) {
+func (w *waiters) add(checks []kv.Check, wakeup chan uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range checks {
 		k := watchKey{c.Range.Key, c.Range.IsPrefix}
 		if w.byKey[k] == nil {
-			w.byKey[k] = make(map[chan struct{}]bool)
+			w.byKey[k] = make(map[chan uint64]bool)
 			w.countPrefix(k, 1)
 		}
 		w.byKey[k][wakeup] = true
 	}
 }
 
-func (w *waiters) remove(checks []kv.Check, wakeup chan struct{}) {
+func (w *waiters) remove(checks []kv.Check, wakeup chan uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range checks {
 		k := watchKey{c.Range.Key, c.Range.IsPrefix}
 		delete(w.byKey[k], wakeup)
 		if len(w.byKey[k]) == 0 {
-			w.wake(k)
+			w.wake(k, 0)
 		}
 	}
 }
@@ -117,8 +119,8 @@ func (w *waiters) countPrefix(k watchKey, delta int) {
 	}
 }
 
-// wake notifies and unregisters everyone watching k. w.mu must be held.
-func (w *waiters) wake(k watchKey) {
+// wake sends unchangedUntil to everyone watching k, and unregisters them. w.mu must be held.
+func (w *waiters) wake(k watchKey, unchangedUntil uint64) {
 	channels, ok := w.byKey[k]
 	if !ok {
 		return
@@ -128,24 +130,26 @@ func (w *waiters) wake(k watchKey) {
 	w.countPrefix(k, -1)
 	for wakeup := range channels {
 		select {
-		case wakeup <- struct{}{}:
+		case wakeup <- unchangedUntil:
 		default: // already woken for another key
 		}
 	}
 }
 
 // keyChanged wakes everyone watching key or any prefix of it.
-func (w *waiters) keyChanged(key string) {
+func (s *State) keyChanged(key string) {
+	w := &s.waiters
 	if w.count.Load() == 0 {
 		return
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.wake(watchKey{key: key})
+	previous := s.Index.Load() // does not include the entry that is being applied
+	w.wake(watchKey{key: key}, previous)
 	for length := range w.prefixLengths {
 		if length <= len(key) {
-			w.wake(watchKey{key[:length], true})
+			w.wake(watchKey{key[:length], true}, previous)
 		}
 	}
 }
@@ -155,6 +159,6 @@ func (w *waiters) wakeAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for k := range w.byKey {
-		w.wake(k)
+		w.wake(k, 0)
 	}
 }

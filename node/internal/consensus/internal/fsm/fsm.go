@@ -56,7 +56,7 @@ func New(fatal func(error)) *FSM {
 
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
 	f.pendingViews = make(map[uint64]*pendingView)
-	f.waiters.byKey = make(map[watchKey]map[chan struct{}]bool)
+	f.waiters.byKey = make(map[watchKey]map[chan uint64]bool)
 	f.waiters.prefixLengths = make(map[int]int)
 	f.ReplaceState(new(kv.Machine))
 	return f
@@ -201,7 +201,7 @@ func (f *FSM) Machine() *kv.Machine { return f.machine }
 // ReplaceState replaces the underlying state machine with m.
 func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
-	m.OnChange(f.waiters.keyChanged)
+	m.OnChange(f.keyChanged)
 	f.machine = m
 	f.mu.Unlock()
 
