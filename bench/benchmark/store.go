@@ -161,6 +161,9 @@ func NewRun(t harness.T, dir, name string) *Run {
 // Add stores a round immediately, so that it survives an interrupted run.
 func (r *Run) Add(round *Round) {
 	r.t.Helper()
+	if p, ok := r.t.(interface{ Halted() bool }); ok && p.Halted() { // the servers were stopped during the round
+		return
+	}
 	if round.busy > MaxBusy && r.dir != "" {
 		r.t.Logf("*** ROUND DROPPED: other processes used %.0f%% of the CPU; STORE=0 shows the figures anyway", 100*round.busy)
 		return

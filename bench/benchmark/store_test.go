@@ -81,6 +81,19 @@ func TestRoundIsDroppedOnlyIfMachineIsBusy(t *testing.T) {
 	wantPause(t, storeRound(t, "ours", 900, 0), "ours", "455.0 ms (10.0–900.0)")
 }
 
+// interrupted is like a harness.Program after Ctrl-C.
+type interrupted struct{ *testing.T }
+
+func (interrupted) Halted() bool { return true }
+
+func TestInterruptedRoundIsNotStored(t *testing.T) {
+	checkout(t)
+	round := new(Round)
+	round.Record(Key{System: "ours"}, Values{Pause: 900})
+	NewRun(interrupted{t}, "bench/results", "test").Add(round)
+	wantPause(t, storeRound(t, "ours", 10, 0), "ours", "10.0 ms")
+}
+
 func TestOwnProcessesDoNotMakeMachineBusy(t *testing.T) {
 	// The grandchild has finished its work when it prints, but nobody has waited for it yet.
 	child := exec.Command("sh", "-c", `sh -c 'i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done; echo; read line'; true`)
