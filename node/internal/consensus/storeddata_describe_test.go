@@ -49,8 +49,14 @@ func describeStoredData(t *testing.T, dir string) string {
 	state, info, err := backup.ReadState(bytes.NewReader(saved))
 	failOn(t, err)
 
-	return fmt.Sprintf("# %s\n%s\n# %s\n%s\n# %s\nheader %s\n%s",
+	text := fmt.Sprintf("# %s\n%s\n# %s\n%s\n# %s\nheader %s\n%s",
 		storedMember, member, storedRecovered, recovered, storedBinary, show(info), describeState(state))
+
+	if _, err := os.Stat(filepath.Join(dir, storedIdle)); err == nil {
+		idle, _ := describeDirectory(t, filepath.Join(dir, storedIdle))
+		text += fmt.Sprintf("\n# %s\n%s", storedIdle, idle)
+	}
+	return text
 }
 
 // describeDirectory describes a data directory, and returns the state at the end of its log.

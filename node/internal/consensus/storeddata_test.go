@@ -26,6 +26,7 @@ const storedDataDir = "testdata/stored"
 const (
 	storedMember    = "member"     // the directory of n2, a fenced voter with a snapshot and its whole log
 	storedRecovered = "recovered"  // the directory of n1, the only member of the cluster that fenced n2
+	storedIdle      = "idle"       // since 0.3.0: the same directory after it had served only reads
 	storedBinary    = "backup.bin" // a binary backup of the first cluster
 )
 

@@ -46,6 +46,11 @@ func writeStoredData(t *testing.T, base string) {
 	must(survivor.Recover(t.Context()))(t)
 	failOn(t, survivor.Close())
 	c.Start(0)
+	c.Get(c.Leader(), "after/plain", clustertest.Linearizable)
+	c.Stop(0)
+	failOn(t, os.CopyFS(filepath.Join(dir, storedIdle), os.DirFS(c.Configs[0].DataDir)))
+
+	c.Start(0)
 	c.Put(c.Leader(), "recovered", "yes")
 	c.Start(1)
 	harness.Eventually(t, "n2 to be fenced", func() error {
