@@ -247,6 +247,44 @@ func TestFalseAlarmStopsProbingForAnHour(t *testing.T) {
 	})
 }
 
+// Several kinds of trouble look like a dead host. Together they may cost each node one early election
+// an hour, and none if elections are costly.
+func TestFalseAlarmsCostFewElections(t *testing.T) {
+	t.Parallel()
+	troubles := []func(c *cluster, leader int, d time.Duration){
+		(*cluster).freeze,
+		func(c *cluster, leader int, d time.Duration) { // a blackout
+			c.partition(leader, c.followers()...)
+			time.Sleep(d)
+			c.heal()
+		},
+		func(c *cluster, _ int, d time.Duration) { // a full uplink, where all packets wait in a queue
+			c.setConditions(conditions{roundTrip: d})
+			time.Sleep(time.Second)
+			c.setConditions(lan)
+		},
+	}
+
+	for hasRoutes, limit := range map[bool]int{false: 3, true: 0} {
+		for first := range *roughTrials {
+			tune := func(cfg *engine.Config) { cfg.HasRoutes = func() bool { return hasRoutes } }
+			run(t, fmt.Sprintf("routes=%v/first=%d", hasRoutes, first), options{net: lan, tune: tune, seed: uint64(first)}, func(c *cluster) {
+				term := c.term()
+				for i := range limit + len(troubles) {
+					troubles[(first+i)%len(troubles)](c, c.leader(), c.randDuration(50*ms, 200*ms))
+					time.Sleep(2 * delayWindow) // let the leader timeout shrink
+				}
+
+				early := int(c.counter(earlyElections, c.running()...))
+				c.t.Logf("%d elections, of which %d were early", c.term()-term, early)
+				if early > limit {
+					c.t.Errorf("early elections = %d, want at most %d", early, limit)
+				}
+			})
+		}
+	}
+}
+
 // A host that comes back with a new process was really dead.
 func TestRebootIsNoFalseAlarm(t *testing.T) {
 	t.Parallel()
