@@ -13,8 +13,8 @@ import (
 
 // upgrade performs a rolling upgrade from the old build to the new one, rolling one node back along
 // the way. Each node is made the leader before it is replaced, and is then made the leader again
-// and killed. Throughout, clients read and write through both an old and a new balancer, and every
-// request must succeed.
+// and killed, once by itself and once with its host. Throughout, clients read and write through both
+// an old and a new balancer, and every request must succeed.
 func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	builds, err := buildAll(p, base)
 	if err != nil {
@@ -67,6 +67,13 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		n.Start()
 		c.WaitReady()
 		progress(n.Name + " led and was killed")
+
+		makeLeader(c, n)
+		progress(n.Name + " led again")
+		n.KillHost()
+		progress(n.Name + "'s host died")
+		n.Start()
+		c.WaitReady()
 	}
 
 	// The nodes can be compared only once all writes have stopped.
