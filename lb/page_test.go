@@ -72,10 +72,11 @@ func TestStatusPageIsSmallAndSelfContained(t *testing.T) {
 
 // pageUpdate is one message in the live page's event stream.
 type pageUpdate struct {
-	TCP    bool
-	Kind   string
-	Leader string
-	Nodes  []struct {
+	TCP     bool
+	Kind    string
+	Leader  string
+	StandIn string `json:"stand_in"`
+	Nodes   []struct {
 		Name, State string
 		Served      [2]int
 	}
@@ -127,8 +128,10 @@ func TestStatusPageShowsFailover(t *testing.T) {
 	for m := next(); m.Leader != "n1"; m = next() {
 	}
 
-	nodes[0].becomeFollower(2)
+	// The new leader's report overtakes the old one's.
 	nodes[1].becomeLeader(2)
+	eventually(t, "the takeover", func() bool { return bal.Status().Leader == "n2" })
+	nodes[0].becomeFollower(2)
 	do(t, client(t), "PUT", bal.url("/kv/a"), "x")
 
 	changed, wrote := false, 0
@@ -136,6 +139,9 @@ func TestStatusPageShowsFailover(t *testing.T) {
 		m := next()
 		for _, e := range m.Events {
 			changed = changed || e.Kind == "leader" && e.Node == "n2" && e.From == "n1" && m.Leader == "n2"
+			if e.Kind == "silent" {
+				t.Errorf("the page says that %s stopped responding, but it only stepped down", e.Node)
+			}
 		}
 		if m.Sample != nil {
 			wrote += m.Sample.Writes
@@ -149,6 +155,23 @@ func TestStatusPageShowsFailover(t *testing.T) {
 
 	bal.stop()
 	<-bal.done // connected viewers must not delay shutdown
+}
+
+func TestStatusPageNamesStandIn(t *testing.T) {
+	t.Parallel()
+	a, b := startMember(t, "a", "leader"), startMember(t, "b", "follower")
+	bal := startBalancer(t, standInConfig(false, a, b))
+	bal.waitForView(t, 2, "a")
+	a.client.Close()
+	a.health.Close()
+	wantOK(t, do(t, client(t), "POST", bal.url("/"), "x"), "b")
+
+	next := watchPage(t, bal)
+	m := next()
+	for m.Sample == nil {
+		m = next()
+	}
+	wantEqual(t, "stand-in", m.StandIn, "b")
 }
 
 func TestStatusPageCountsEachNodesReadsAndWrites(t *testing.T) {

@@ -224,3 +224,16 @@ func evaluate[T any](b *browser, expression string) T {
 	}
 	return value
 }
+
+// record evaluates a JavaScript expression now and whenever the page changes. The function that it returns
+// lists the values so far, without consecutive repeats.
+func (b *browser) record(expression string) func() []string {
+	b.t.Helper()
+	b.waitFor(`(() => {
+		const values = window.recorded = [];
+		const note = () => (value => value === values.at(-1) || values.push(value))(` + expression + `);
+		new MutationObserver(note).observe(document.body, {childList: true, attributes: true, subtree: true});
+		return !!note();
+	})()`)
+	return func() []string { return evaluate[[]string](b, `window.recorded`) }
+}

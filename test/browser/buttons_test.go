@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/google/go-cmp/cmp"
 )
 
@@ -68,6 +69,69 @@ func TestPausedNodeIsShownAsPaused(t *testing.T) {
 	b.waitForText("#advice", "heal "+follower+" && .* resume "+follower+"$")
 	b.press("Bring back " + follower)
 	b.waitForText("#subline", "^All 3 nodes are serving")
+}
+
+func TestPausedNodeGoesStraightBackToFollower(t *testing.T) {
+	t.Parallel()
+	b, _ := openCluster(t)
+	leader := b.waitForNewLeader("none")
+
+	b.press("Pause " + leader)
+	b.waitForText("#failover-text", "There was no leader for") // by now, its health checks have failed
+	badges := b.record(`document.querySelector('` + card(leader) + ` .badge').textContent`)
+	b.press("Bring back " + leader)
+	b.waitForText(card(leader)+" .badge", "^Follower$")
+
+	if diff := cmp.Diff([]string{"Paused", "Follower"}, badges()); diff != "" {
+		t.Errorf("badges mismatch (-want +got):\n%s", diff)
+	}
+}
+
+func TestPageInvitesOnlyHarmlessKill(t *testing.T) {
+	t.Parallel()
+	const invitation = "Kill the leader"
+	b, _ := openCluster(t)
+	b.waitForText("#failover-text", invitation)
+
+	b.press("Kill " + followerOf(b.waitForNewLeader("none")))
+	b.waitForText("#subline", "^2 of 3 nodes are serving")
+	b.wantNoText("header", invitation)
+
+	single := harness.Up(t, "--nodes", "1")
+	b.do(chromedp.Navigate(strings.Fields(single.Row("live page"))[0]))
+	b.waitForText("#subline", "^The node is serving")
+	b.waitUntilEnabled("Kill n1")
+	b.wantNoText("header", invitation)
+}
+
+func TestButtonsStayInPlaceOnNarrowScreens(t *testing.T) {
+	t.Parallel()
+	for _, width := range []int64{390, 800} {
+		t.Run(fmt.Sprint(width), func(t *testing.T) {
+			t.Parallel()
+			b, up := openCluster(t)
+			b.do(chromedp.EmulateViewport(width, 844, chromedp.EmulateMobile))
+			startLoad(t, b, up)
+			leader := b.waitForNewLeader("none")
+			b.waitUntilEnabled("Kill " + leader)
+			positions := b.record(`[...document.querySelectorAll("button.kill")].map(b => Math.round(b.getBoundingClientRect().y + scrollY)).join()`)
+			b.screenshot(fmt.Sprint("before at ", width))
+
+			b.press("Kill " + leader)
+			next := b.waitForNewLeader(leader)
+			b.waitForText("#failover-text", "No request failed")
+			b.screenshot(fmt.Sprint("failover at ", width))
+			b.press("Kill " + next)
+			b.waitForText("h1", "^No majority$")
+			b.screenshot(fmt.Sprint("outage at ", width))
+			b.press("Bring back " + leader)
+			b.waitForText("#subline", "^2 of 3 nodes are serving")
+
+			if got := positions(); len(got) != 1 {
+				t.Errorf("the buttons moved; they were at the heights %q", got)
+			}
+		})
+	}
 }
 
 type point struct{ X, Y float64 }

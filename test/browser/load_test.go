@@ -35,6 +35,25 @@ func TestPageExplainsWhereRequestsGo(t *testing.T) {
 	}
 }
 
+// The balancer's reports from the nodes are never equally old, so their log indexes say nothing about lag.
+func TestLagIsWhatFollowerReports(t *testing.T) {
+	t.Parallel()
+	b, _ := openCluster(t)
+	follower := followerOf(b.waitForNewLeader("none"))
+
+	b.waitFor(`(parse => !!(JSON.parse = text => {
+		const state = parse(text);
+		for (const node of state.nodes ?? []) {
+			node.applied = node.leads ? 9000 : 1000;
+			node.lag += node.leads ? 0 : window.lag ?? 2;
+		}
+		return state;
+	}))(JSON.parse)`)
+	b.waitForText(card(follower), "Log index 1,000, up to date")
+	b.waitFor(`!!(window.lag = 500)`)
+	b.waitForText(card(follower), `Log index 1,000, 50\d behind`)
+}
+
 func TestFailoverFigureOutlastsCharts(t *testing.T) {
 	t.Parallel()
 	b, up := openCluster(t)
@@ -79,7 +98,7 @@ func TestOutageShowsFailingRequestsAndRemedy(t *testing.T) {
 				run(t, up, "kill", leader)
 			}
 			b.waitForText("#failover-text", `^Requests are failing\. So far, \d`)
-			b.waitForText("#subline", "needs a majority: 2 of its 3 voters")
+			b.waitForText("#subline", fmt.Sprintf("^%d of 3 voters (is|are) running", 3-killed))
 			b.wantNoText("header", "No request failed")
 			b.screenshot("outage of " + name)
 

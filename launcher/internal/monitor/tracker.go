@@ -157,12 +157,14 @@ func (t *tracker) setReachability(now time.Time, name string, kind report.EventK
 		switch kind {
 		case report.EventPause:
 			n.paused = true
+			n.SilencedAt = now
 			n.Up = false
 			n.Report = healthcheck.Report{} // the last report is now stale
 		case report.EventResume:
 			n.paused = false
 		case report.EventPartition:
 			n.partitioned = true
+			n.SilencedAt = now
 		case report.EventHeal:
 			n.partitioned = false
 			n.primarySince = now

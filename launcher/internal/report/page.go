@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/dengine/dengine/launcher/internal/process"
 )
@@ -19,6 +20,8 @@ type NodeFault struct {
 	Kind   string   `json:"kind"`   // down, paused, cut_off or slow; the first that applies
 	Detail string   `json:"detail"` // for example, "killed (SIGKILL)"
 	Undo   []string `json:"undo"`   // actions that bring the node back, in order
+
+	Since time.Time `json:"since,omitzero"` // when the node was last paused or cut off
 }
 
 // ForPage returns the live page's view of s. command is the dengine-up invocation.
@@ -36,17 +39,17 @@ func (n NodeStatus) fault() NodeFault {
 	var f NodeFault
 	switch {
 	case n.CutOff:
-		f = NodeFault{"cut_off", "running, but unreachable", []string{"heal"}}
+		f = NodeFault{Kind: "cut_off", Detail: "running, but unreachable", Undo: []string{"heal"}}
 	case n.ExtraDelayMS > 0:
-		f = NodeFault{"slow", fmt.Sprintf("each round trip takes %v ms longer", n.ExtraDelayMS), []string{"heal"}}
+		f = NodeFault{Kind: "slow", Detail: fmt.Sprintf("each round trip takes %v ms longer", n.ExtraDelayMS), Undo: []string{"heal"}}
 	}
 
 	// The network is healed first, so that start can wait for the node to catch up.
 	switch n.State {
 	case process.StatePaused:
-		return NodeFault{"paused", "its process is suspended", append(f.Undo, "resume")}
+		return NodeFault{Kind: "paused", Detail: "its process is suspended", Undo: append(f.Undo, "resume")}
 	case process.StateExited, process.StateKilled:
-		return NodeFault{"down", n.Describe(), append(f.Undo, "start")}
+		return NodeFault{Kind: "down", Detail: n.Describe(), Undo: append(f.Undo, "start")}
 	}
 	return f
 }

@@ -9,9 +9,14 @@ const settleMillis = 1000
 type failover struct {
 	From  string  `json:"from"`  // the previous leader; empty if there has been none since the balancer started
 	Node  string  `json:"node"`  // the new leader; empty while there is none
-	Start int64   `json:"start"` // when the balancer noticed that there was no leader
+	Start int64   `json:"start"` // when the leader was lost, or else when the balancer noticed
 	End   int64   `json:"end"`   // when Node took over
 	Gap   float64 `json:"gap"`   // time without a leader, once there is a new one
+
+	// If the leader fell silent at an unknown time, LastSeen is when it last answered a check. Gap is then
+	// only a lower bound, and MaxGap is the upper one. Otherwise both are zero.
+	LastSeen int64   `json:"last_seen"`
+	MaxGap   float64 `json:"max_gap"`
 
 	Settled    bool `json:"settled"`    // the totals are final
 	Unobserved bool `json:"unobserved"` // the balancer was stalled, so the times and totals are incomplete
@@ -36,7 +41,7 @@ func nextFailover(prev, cur state, lastLeader string) *failover {
 	case cur.Leader != "" && lastLeader == "":
 		return nil // finding the first leader is not a failover
 	case !wasLeaderless && (cur.Leader == "" || tookOver):
-		f = failover{From: lastLeader, Start: cur.At}
+		f = startFailover(cur, lastLeader)
 	case prev.Failover == nil || prev.Failover.Settled:
 		return prev.Failover
 	default:
@@ -48,12 +53,28 @@ func nextFailover(prev, cur state, lastLeader string) *failover {
 		f.Node = cur.Leader
 		f.End = cur.Since
 		f.Gap = max(cur.Gap, float64(f.End-f.Start))
+		if f.LastSeen > 0 {
+			f.MaxGap = max(f.Gap, float64(f.End-f.LastSeen))
+		}
 	}
 	f.Unobserved = f.Unobserved || cur.Outdated
 	if cur.Sample != nil {
 		f.add(cur.Sample)
 	}
 	return &f
+}
+
+// startFailover returns the failover that begins with the loss of the named leader. The balancer notices a
+// crash immediately, but often learns that a leader is frozen or cut off only from the election.
+func startFailover(cur state, leader string) failover {
+	f := failover{From: leader, Start: cur.At}
+	switch n, fault := cur.node(leader), cur.fault(leader); {
+	case fault.silences() && !fault.Since.IsZero():
+		f.Start = fault.Since.UnixMilli()
+	case n.isSilent:
+		f.LastSeen = n.answeredAt
+	}
+	return f
 }
 
 // add includes a sample in the totals.

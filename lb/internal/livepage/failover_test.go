@@ -128,3 +128,25 @@ func TestStalledBalancerDoesNotVouchForWhatItMissed(t *testing.T) {
 		t.Error("a failover that was found right after a stall counts as observed")
 	}
 }
+
+func TestGapIncludesTimeBeforeSilentLeaderWasNoticed(t *testing.T) {
+	t.Parallel()
+	paused := &launcherStatus{Faults: map[string]fault{"n1": {Kind: "paused", Since: time.UnixMilli(700)}}}
+	for name, tt := range map[string]struct {
+		isSilent bool
+		launcher *launcherStatus
+		want     failover
+	}{
+		"crashed": {want: failover{Start: 1000, Gap: 20}},
+		"frozen":  {isSilent: true, want: failover{Start: 1000, LastSeen: 600, Gap: 20, MaxGap: 400}},
+		"paused":  {isSilent: true, launcher: paused, want: failover{Start: 700, Gap: 300}},
+	} {
+		old := node{Name: "n1", answeredAt: 600, isSilent: tt.isSilent}
+		cur := state{At: 1000, Leader: "n2", Since: 1000, Gap: 20, Nodes: []node{old}, Launcher: tt.launcher}
+
+		tt.want.From, tt.want.Node, tt.want.End = "n1", "n2", 1000
+		if diff := cmp.Diff(&tt.want, nextFailover(state{Leader: "n1", Since: 1}, cur, "n1")); diff != "" {
+			t.Errorf("%s: failover mismatch (-want +got):\n%s", name, diff)
+		}
+	}
+}

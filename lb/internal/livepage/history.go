@@ -30,6 +30,8 @@ type state struct {
 	Voters   int     `json:"voters"`  // zero if no node has reported the membership
 	Nodes    []node  `json:"nodes"`
 
+	StandIn string `json:"stand_in,omitempty"` // the replica that receives writes while the leader is unreachable
+
 	// Outdated is set if the balancer has been stalled and has not had time to check the nodes since.
 	// The page does not show such a state.
 	Outdated bool `json:"outdated,omitempty"`
@@ -53,9 +55,20 @@ func (s state) fault(name string) fault {
 	return s.Launcher.Faults[name]
 }
 
+// node returns the node with the given name, or the zero value.
+func (s state) node(name string) node {
+	if i := slices.IndexFunc(s.Nodes, func(n node) bool { return n.Name == name }); i >= 0 {
+		return s.Nodes[i]
+	}
+	return node{}
+}
+
 // node describes one backend.
 type node struct {
 	backend *routing.Backend // stable identity, since Name can change with the first report
+
+	answeredAt int64 // when it last answered a check
+	isSilent   bool  // it has stopped responding, without closing its connections
 
 	Name     string `json:"name"`
 	Role     string `json:"role"`
@@ -63,6 +76,7 @@ type node struct {
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
+	Lag      uint64 `json:"lag"`     // as the node reports it, because two nodes' reports are never equally old
 	Streams  int64  `json:"streams"` // open client connections in TCP mode
 
 	// Served holds the reads and writes that the node answered in the latest sample. It is nil if the
@@ -91,7 +105,7 @@ type sample struct {
 // An event records a change in the cluster.
 type event struct {
 	At   int64  `json:"at"`
-	Kind string `json:"kind"`           // leader, down, up, joined, left or stalled
+	Kind string `json:"kind"`           // leader, silent, down, up, joined, left or stalled
 	Node string `json:"node,omitempty"` // the affected node, or the new leader
 
 	// For leader events, these fields give the previous leader, the new term and the time spent
@@ -99,8 +113,9 @@ type event struct {
 	From   string  `json:"from,omitempty"`
 	Term   uint64  `json:"term,omitempty"`
 	Gap    float64 `json:"gap,omitempty"`
+	MaxGap float64 `json:"max_gap,omitempty"` // see failover
 	Reason string  `json:"reason,omitempty"`
-	Fault  string  `json:"fault,omitempty"` // for down events, the kind of fault that the launcher reports
+	Fault  string  `json:"fault,omitempty"` // for silent and down events, the kind of fault that the launcher reports
 }
 
 // counters is a snapshot of the balancer's counters.
@@ -121,6 +136,7 @@ type history struct {
 	lastLeader string
 	resumedAt  int64           // when the balancer's latest stall ended
 	up         map[string]bool // whether each node is up; absent if it never has been
+	faults     faultMemory
 	samples    []sample
 	events     []event
 	slow       []traffic.Record
@@ -147,6 +163,7 @@ func (h *history) record(prev state, cur *state, c *counters) {
 	if cur.Voters == 0 { // no node is up to report the membership
 		cur.Voters = prev.Voters
 	}
+	cur.Launcher = h.faults.extend(*cur)
 	cur.Failover = nextFailover(prev, *cur, h.lastLeader)
 	cur.Events = h.addEvents(prev, *cur)
 }
@@ -219,17 +236,22 @@ func (h *history) addEvents(prev, cur state) (events []event) {
 		known := missing[n.Name]
 		delete(missing, n.Name)
 		wasUp, wasEverUp := h.up[n.Name]
+		isDown := n.State == string(routing.StateDown)
 		switch {
 		case !known && prev.At > 0:
 			events = append(events, event{Kind: "joined", Node: n.Name})
-		case n.State == string(routing.StateDown) && wasUp:
+		case n.isSilent && wasUp:
+			h.up[n.Name] = false
+			events = append(events, event{Kind: "silent", Node: n.Name, Fault: cur.fault(n.Name).Kind})
+		case isDown && wasUp:
 			h.up[n.Name] = false
 			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason, Fault: cur.fault(n.Name).Kind})
-		case n.State == string(routing.StateUp) && !wasUp:
+		case n.isSilent, isDown, wasUp:
+		case wasEverUp: // don't wait until it is ready, which can take an election that its return causes
 			h.up[n.Name] = true
-			if wasEverUp {
-				events = append(events, event{Kind: "up", Node: n.Name})
-			}
+			events = append(events, event{Kind: "up", Node: n.Name})
+		case n.State == string(routing.StateUp):
+			h.up[n.Name] = true
 		}
 	}
 
@@ -243,7 +265,7 @@ func (h *history) addEvents(prev, cur state) (events []event) {
 	if cur.Leader != "" && cur.Since != prev.Since {
 		e := event{Kind: "leader", Node: cur.Leader, From: h.lastLeader, Term: cur.Term}
 		if f := cur.Failover; f != nil && !f.Unobserved {
-			e.Gap = f.Gap
+			e.Gap, e.MaxGap = f.Gap, f.MaxGap
 		}
 		events = append(events, e)
 	}

@@ -68,6 +68,63 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 	}
 }
 
+func TestCausesAreRecordedBeforeEffects(t *testing.T) {
+	t.Parallel()
+	h := history{up: make(map[string]bool)}
+	prev := state{}
+	for i, cur := range []state{
+		{Nodes: []node{{Name: "n1", State: "up"}}, Leader: "n1", Since: 1},
+		{Nodes: []node{{Name: "n1", State: "deposed", isSilent: true}}, Leader: "n2", Since: 2},
+		{Nodes: []node{{Name: "n1", State: "down", isSilent: true}}, Since: 2},
+		{Nodes: []node{{Name: "n1", State: "unready"}}, Since: 2},
+		{Nodes: []node{{Name: "n1", State: "unready"}}, Leader: "n2", Since: 5},
+		{Nodes: []node{{Name: "n1", State: "up"}}, Leader: "n2", Since: 5},
+	} {
+		cur.At = int64(i + 1)
+		h.addEvents(prev, cur)
+		prev = cur
+	}
+
+	var got []string
+	for _, e := range h.events {
+		got = append(got, e.Node+" "+e.Kind)
+	}
+	if diff := cmp.Diff([]string{"n1 leader", "n1 silent", "n2 leader", "n1 up", "n2 leader"}, got); diff != "" {
+		t.Errorf("events mismatch (-want +got):\n%s", diff)
+	}
+}
+
+func TestPauseIsShownUntilChecksHaveSeenItEnd(t *testing.T) {
+	t.Parallel()
+	var memory faultMemory
+	for i, step := range []struct {
+		at                    int64
+		reported, state, want string
+	}{
+		{1000, "paused", "down", "paused"},
+		{5000, "", "down", "paused"},
+		{5010, "", "deposed", "paused"},
+		{5020, "", "up", ""},
+		{5030, "", "down", ""},
+
+		{6000, "cut_off", "down", "cut_off"},
+		{7000, "", "down", "cut_off"},
+		{9000, "", "down", ""}, // it is really down
+
+		{10000, "paused", "down", "paused"},
+		{10010, "down", "down", "down"},
+		{10020, "", "down", ""},
+	} {
+		cur := state{At: step.at, Nodes: []node{{Name: "n1", State: step.state}}, Launcher: new(launcherStatus)}
+		if step.reported != "" {
+			cur.Launcher.Faults = map[string]fault{"n1": {Kind: step.reported}}
+		}
+		if got := memory.extend(cur).Faults["n1"].Kind; got != step.want {
+			t.Errorf("step %d: fault = %q, want %q", i+1, got, step.want)
+		}
+	}
+}
+
 func TestHistoryRecordsTrafficPerInterval(t *testing.T) {
 	t.Parallel()
 	start := time.Now()

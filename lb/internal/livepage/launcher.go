@@ -1,14 +1,18 @@
 package livepage
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"reflect"
 	"time"
+
+	"github.com/dengine/dengine/lb/internal/routing"
 )
 
 // Control specifies the launcher's control socket and the token that a browser must present to use
@@ -42,6 +46,50 @@ type fault struct {
 	Kind   string   `json:"kind"` // down, paused, cut_off or slow
 	Detail string   `json:"detail"`
 	Undo   []string `json:"undo"` // launcher commands that bring the node back, in order
+
+	Since time.Time `json:"since,omitzero"` // when the node was paused or cut off
+}
+
+// silences reports whether the fault keeps the node from responding, although its process is alive.
+func (f fault) silences() bool { return f.Kind == "paused" || f.Kind == "cut_off" }
+
+// maxRecoveryMillis is how long after a pause or partition a node is given to pass a health check.
+const maxRecoveryMillis = 2000
+
+// A faultMemory remembers pauses and partitions until the health checks have seen them end. Otherwise, a node
+// would appear to be down just after it was brought back. It is keyed by node name.
+type faultMemory map[string]recentFault
+
+type recentFault struct {
+	fault
+	endedAt int64 // zero while the launcher reports it
+}
+
+// extend returns cur's launcher status, with the faults added from which nodes are still recovering.
+func (m *faultMemory) extend(cur state) *launcherStatus {
+	previous := *m
+	*m = make(faultMemory)
+	if cur.Launcher == nil {
+		return nil
+	}
+
+	status := *cur.Launcher
+	status.Faults = make(map[string]fault)
+	maps.Copy(status.Faults, cur.Launcher.Faults)
+	for _, n := range cur.Nodes {
+		recent, wasSilenced := previous[n.Name]
+		recent.endedAt = cmp.Or(recent.endedAt, cur.At)
+		isRecovering := wasSilenced && n.State != string(routing.StateUp) && cur.At-recent.endedAt < maxRecoveryMillis
+
+		switch f := cur.fault(n.Name); {
+		case f.silences():
+			(*m)[n.Name] = recentFault{fault: f}
+		case isRecovering && f.Kind != "down":
+			(*m)[n.Name] = recent
+			status.Faults[n.Name] = recent.fault
+		}
+	}
+	return &status
 }
 
 // watchLauncher polls the launcher until ctx is done.
@@ -69,19 +117,24 @@ func (p *Page) pollLauncher(ctx context.Context) (*launcherStatus, error) {
 	start := time.Now()
 	status, err := p.control.status(ctx)
 
-	p.mu.Lock()
-	isLatest := start.After(p.launcherAt) // a button's poll can overtake that of watchLauncher
-	changed := isLatest && !reflect.DeepEqual(status, p.launcher)
-	if isLatest {
-		p.launcher = status
-		p.launcherAt = start
-	}
-	p.mu.Unlock()
-
-	if changed {
+	if p.setLauncher(status, start) {
 		p.update(false)
 	}
 	return status, err
+}
+
+// setLauncher stores the result of a poll that began at start, and reports whether it has news.
+func (p *Page) setLauncher(status *launcherStatus, start time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !start.After(p.launcherAt) { // a later poll has overtaken it
+		return false
+	}
+
+	changed := !reflect.DeepEqual(status, p.launcher)
+	p.launcher = status
+	p.launcherAt = start
+	return changed
 }
 
 // status fetches the launcher's status.

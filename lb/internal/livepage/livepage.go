@@ -15,7 +15,8 @@
 // expires after 3 s of silence, because a hung balancer causes no error. A balancer that was itself
 // stalled marks its states as outdated for a second while it checks the nodes, and does not time a
 // failover that it missed. Under dengine-up, the page also polls the launcher, since health checks
-// cannot tell a paused node from a dead one.
+// cannot tell a paused node from a dead one, nor when exactly it fell silent. Without that time, the
+// page gives a range for the failover.
 //
 // The failover card covers the current or last period without a leader, even if the same leader
 // returned. The balancer keeps its totals apart from the five minutes of history. It cannot tell a
@@ -57,8 +58,7 @@ const (
 	maxSilence = 3 * time.Second
 
 	// reportDelay is how long we wait for the nodes to report their progress before taking a
-	// sample. They are all queried at the same time, since a node with an older report would appear
-	// to be lagging.
+	// sample. They are all queried at the same time, so that their log indexes are comparable.
 	reportDelay = 20 * time.Millisecond
 
 	// maxViewers is the maximum number of event streams.
@@ -151,6 +151,8 @@ func (p *Page) hasViewers() bool {
 // update records the current state, optionally takes a sample, and broadcasts any changes to the
 // viewers. It returns a channel that is closed the next time the routing changes.
 func (p *Page) update(takeSample bool) <-chan struct{} {
+	p.awaitCause()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -161,6 +163,11 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 	cur.Draining = p.server.IsDraining()
 	cur.Waiting = p.proxy.Queue.Requests.Used()
 	cur.Launcher = p.launcher
+	for i, n := range cur.Nodes { // the launcher knows of a pause or partition before the checks do
+		if cur.fault(n.Name).silences() && n.answeredAt < p.launcherAt.UnixMilli() {
+			cur.Nodes[i].isSilent = true
+		}
+	}
 
 	var c *counters
 	if takeSample {
@@ -181,7 +188,8 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 
 // differsFrom reports whether s has news that should not wait for the next sample.
 func (s state) differsFrom(prev state) bool {
-	return len(s.Events) > 0 || s.Leader != prev.Leader || !reflect.DeepEqual(s.Launcher, prev.Launcher)
+	return len(s.Events) > 0 || s.Leader != prev.Leader || s.StandIn != prev.StandIn ||
+		!reflect.DeepEqual(s.Launcher, prev.Launcher)
 }
 
 // readCounters takes a snapshot of the balancer's counters.
@@ -228,17 +236,27 @@ func newState(v *routing.View, conditions []routing.Condition) state {
 		if isLeader {
 			s.Leader = name
 		}
+		if v.HasStandIn() && n.Backend == v.Leader() {
+			s.StandIn = name
+		}
 		if n.Up {
 			s.Voters = max(s.Voters, countVoters(n))
 		}
+
+		// A deposed node has had time to report that it stepped down (see awaitCause), so it must be silent.
+		isDeposedNode := v.IsDengine && conditions[i].State == routing.StateDeposed
 		s.Nodes = append(s.Nodes, node{
-			backend:  n.Backend,
+			backend:    n.Backend,
+			answeredAt: n.Backend.AnsweredAt().UnixMilli(),
+			isSilent:   n.TimedOut() || isDeposedNode,
+
 			Name:     name,
 			Role:     string(n.Role),
 			IsLeader: isLeader,
 			State:    string(conditions[i].State),
 			Reason:   conditions[i].Reason,
 			Applied:  n.Applied,
+			Lag:      n.Lag(),
 			Streams:  n.Backend.Streams.Load(),
 		})
 	}

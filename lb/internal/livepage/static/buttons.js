@@ -85,6 +85,8 @@ export function describeCommand(node) {
   return resolved ? "" : failure.text;
 }
 
+export const hasFailure = node => failures.has(node.name);
+
 async function send(name, command) {
   const controller = new AbortController();
   const seen = model.state.at;

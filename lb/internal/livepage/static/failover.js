@@ -3,8 +3,8 @@
 
 import { canPress } from "./buttons.js";
 import { byId, setText } from "./dom.js";
-import { formatDuration, formatNumber, formatTime, pluralize } from "./format.js";
-import { leaderNoun, model, requestNoun } from "./model.js";
+import { formatDuration, formatGap, formatNumber, formatTime, pluralize } from "./format.js";
+import { canSpareLeader, leaderNoun, model, requestNoun } from "./model.js";
 
 // How long after the latest failure requests still count as failing, if none are waiting.
 const failingMillis = 5000;
@@ -31,7 +31,7 @@ function describe(state) {
     figure: "None seen",
     sentences: [
       describeOrigin(state),
-      canPress() && `Kill the ${leaderNoun()} below and watch what happens to your requests.`,
+      canPress() && canSpareLeader(state) && `Kill the ${leaderNoun()} below and watch what happens to your requests.`,
     ],
   };
 }
@@ -51,7 +51,7 @@ function describeOutage(state) {
   }
 
   const age = state.at - outage.start;
-  const atLeast = outage.unobserved || !outage.from ? "At least " : "";
+  const atLeast = outage.unobserved || outage.last_seen || !outage.from ? "At least " : "";
   card.figure = age < 1000 ? "Just noticed" : atLeast + formatAge(age);
 
   const losses = describeLosses(outage);
@@ -62,7 +62,9 @@ function describeOutage(state) {
     return { ...card, className: "outage failing", sentences, summary: `${requestNoun()}s are failing` };
   }
 
-  const outlook = `${subject} wait for a ${leaderNoun()}, and fail if none is found in time.`;
+  const outlook = state.stand_in
+    ? `${subject} go to ${state.stand_in} until there is a ${leaderNoun()}.`
+    : `${subject} wait for a ${leaderNoun()}, and fail if none is found in time.`;
   return { ...card, sentences: [outlook, losses && `So far, ${losses}.`, origin] };
 }
 
@@ -76,7 +78,7 @@ function describeLosses({ errors, abandoned }) {
 }
 
 function describeFailover(state, failover) {
-  const { from, node, gap, slowest_write: slowest } = failover; // slowest is 0 without writes, and in TCP mode
+  const { from, node, gap, max_gap: maxGap, slowest_write: slowest } = failover; // slowest is 0 without writes, and in TCP mode
   const change = from === node ? `${node} is the ${leaderNoun()} again` : `${node} took over from ${from}`;
   const losses = describeLosses(failover);
   if (failover.unobserved) {
@@ -85,10 +87,10 @@ function describeFailover(state, failover) {
   }
 
   const age = state.at - failover.end;
-  const figure = formatDuration(Math.max(gap, slowest));
+  const figure = maxGap > gap && slowest <= gap ? `Up to ${formatDuration(maxGap)}` : formatDuration(Math.max(gap, slowest));
   const sentences = [
     `${change} (${age < 1000 ? "just now" : `${formatAge(age)} ago`}).`,
-    (gap || !slowest) && `There was no ${leaderNoun()} for ${formatDuration(gap)}.`,
+    (gap || maxGap || !slowest) && `There was no ${leaderNoun()} for ${formatGap(failover)}.`,
     slowest && `The slowest write took ${formatDuration(slowest)}.`,
   ];
   if (!failover.settled) return { figure: "Measuring…", sentences: [sentences[0], losses && `So far, ${losses}.`] };
@@ -100,5 +102,5 @@ function describeFailover(state, failover) {
   ];
   const idle = !losses && !failover.operations && !failover.held;
   sentences.push(idle ? `There were no ${unit()}s.` : `${impact.filter(Boolean).join(", ")}.`);
-  return { figure, sentences, summary: `last failover ${figure}` };
+  return { figure, sentences, summary: `last failover ${figure.toLowerCase()}` };
 }

@@ -12,6 +12,28 @@ export function formatDuration(ms) {
   return `${formatNumber(Math.round(ms / 3600000))} h`;
 }
 
+// formatGap formats the time without a leader, which is a range if the balancer does not know when it began.
+export function formatGap({ gap = 0, max_gap: maxGap }) {
+  const [low, high] = [gap, maxGap || gap].map(formatDuration);
+  return low === high ? low : `between ${low} and ${high}`;
+}
+
+const networkErrors = [
+  [/deadline exceeded|i\/o timeout|timed out|handshake timeout/, "no response"],
+  [/\bEOF$|connection reset|broken pipe|closed network connection/, "connection closed"],
+  [/connection refused/, "connection refused"],
+  [/no route to host|network is unreachable/, "host unreachable"],
+];
+
+// rootCause returns the last part of a chain of errors.
+const rootCause = reason => reason.split(": ").at(-1);
+
+// formatReason replaces a network error with plain words. Other reasons are already written for people.
+export const formatReason = reason => networkErrors.find(([pattern]) => pattern.test(rootCause(reason)))?.[1] ?? reason;
+
+// formatCause is like formatReason, but always leaves out the context.
+export const formatCause = reason => rootCause(formatReason(reason));
+
 // formatRate formats count as a per-second rate over the sample's interval, without rounding down to zero.
 export function formatRate(count, sample) {
   return formatNumber(count && sample.span ? Math.max(1, Math.round(count * 1000 / sample.span)) : 0);

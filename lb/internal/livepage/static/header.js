@@ -1,5 +1,6 @@
 // The headline, the tab's title, and advice on what to do next.
 
+import { hasButtons } from "./buttons.js";
 import { byId, element, setContent, setText } from "./dom.js";
 import { formatNumber, formatTime, pluralize } from "./format.js";
 import { describeLeader, isUnreachable, leaderNoun, model, nodeNoun, requestNoun } from "./model.js";
@@ -11,7 +12,8 @@ export function renderHeader(failoverSummary) {
   const { headline, sentences, advice } = model.live ? describeCluster(model.state) : describeProblem(model.state);
 
   document.body.classList.toggle("disconnected", !model.live);
-  document.body.classList.toggle("trouble", model.live && !model.state.leader);
+  document.body.classList.toggle("trouble", model.live && (!model.state.leader || model.state.majorityLost));
+  document.body.classList.toggle("has-buttons", hasButtons());
   document.title = document.hidden ? "dengine" : `${headline} – dengine`; // a hidden tab gets no updates
 
   setText(byId("version"), model.balancer.version === "unknown" ? "" : model.balancer.version ?? "");
@@ -39,21 +41,28 @@ function describeProblem(last) {
 }
 
 function describeCluster(state) {
-  const sentences = [`${describeServing(state)}.`];
-  if (state.majorityLost) {
-    sentences.push(`The cluster needs a majority: ${state.majority} of its ${pluralize(state.voters, "voter", "voters")}.`);
-  }
-  if (state.leader) {
+  const sentences = [`${state.majorityLost ? describeMinority(state) : describeServing(state)}.`];
+  const hasLeader = state.leader && !state.majorityLost;
+  if (hasLeader) {
     if (state.term) sentences.push(`Term ${formatNumber(state.term)}.`);
     sentences.push(...describeRecentErrors(state));
-  } else {
+  } else if (!state.stand_in) {
     const unit = requestNoun();
     sentences.push(`${pluralize(state.waiting, `${unit} is`, `${unit}s are`)} waiting for a new ${leaderNoun()}.`);
   }
+  if (state.stand_in) sentences.push(`${state.stand_in} stands in for the ${leaderNoun()}, which is unreachable.`);
   if (state.draining) sentences.push("The balancer is draining.");
 
-  const headline = state.leader ? describeLeader(state.leader) : `No ${leaderNoun()}`;
+  const headline = hasLeader ? describeLeader(state.leader) : `No ${state.majorityLost ? "majority" : leaderNoun()}`;
   return { headline, sentences, advice: adviseOnFaults(state) };
+}
+
+function describeMinority({ voters, responding, nodes }) {
+  // Unless the launcher says that a node has stopped, it may merely be unreachable.
+  const areStopped = nodes.filter(isUnreachable).every(n => ["down", "paused"].includes(n.fault?.kind));
+  const verb = areStopped ? "running" : "responding";
+  if (voters === 1) return `The only voter is not ${verb}`;
+  return `${responding} of ${voters} voters ${responding === 1 ? "is" : "are"} ${verb}, but the cluster needs a majority`;
 }
 
 function describeServing(state) {

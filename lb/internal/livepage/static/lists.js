@@ -1,7 +1,7 @@
 // The lists of events and slow requests.
 
 import { byId, element } from "./dom.js";
-import { formatDuration, formatTime } from "./format.js";
+import { formatDuration, formatGap, formatReason, formatTime } from "./format.js";
 import { describeLeader, leaderNoun, maxEvents, maxSlow, model } from "./model.js";
 
 // resetLists shows the history that a new stream starts with.
@@ -26,15 +26,17 @@ function prepend(list, items, limit) {
 
 function describeLeaderChange(event) {
   const term = event.term ? ` in term ${event.term}` : ""; // not all services have terms
-  const gap = event.gap ? `, after ${formatDuration(event.gap)} without a ${leaderNoun()}` : "";
+  const gap = event.gap || event.max_gap ? `, after ${formatGap(event)} without a ${leaderNoun()}` : "";
   if (event.from && event.from !== event.node) return `${event.node} took over from ${event.from}${term}${gap}`;
   return `${describeLeader(event.node)}${event.from ? " again" : ""}${term}${gap}`;
 }
 
 function eventItem(event) {
+  const fault = { paused: "is paused", cut_off: "is cut off" }[event.fault];
   const text = {
     leader: describeLeaderChange(event),
-    down: `${event.node} is ${{ paused: "paused", cut_off: "cut off" }[event.fault] ?? "down"}`,
+    silent: `${event.node} ${fault ?? "stopped responding"}`,
+    down: `${event.node} ${fault ?? "is down"}`,
     up: `${event.node} is back`,
     joined: `${event.node} joined`,
     left: `${event.node} left`,
@@ -43,7 +45,7 @@ function eventItem(event) {
   }[event.kind];
 
   const description = element("span", "", text);
-  if (event.reason) description.append(element("br"), element("small", "", event.reason));
+  if (event.reason) description.append(element("br"), element("small", "", formatReason(event.reason)));
   return element("li", "", element("time", "", formatTime(event.at)), description);
 }
 
@@ -51,7 +53,7 @@ function eventItem(event) {
 function slowRequestItem(request) {
   const formatNanos = ns => formatDuration(ns / 1e6);
   const tries = request.Tries ?? [];
-  const steps = tries.map(t => `${t.Backend}: ${t.Cause}, after ${formatNanos(t.Took)}`);
+  const steps = tries.map(t => `${t.Backend}: ${formatReason(t.Cause)}, after ${formatNanos(t.Took)}`);
   if (request.Held) steps.push(`waited ${formatNanos(request.Held)} for a backend`);
   const remainder = Math.max(0, request.Took - request.Held - tries.reduce((sum, t) => sum + t.Took, 0));
   steps.push(request.Note || `${request.Backend} returned ${request.Status} after ${formatNanos(remainder)}`);

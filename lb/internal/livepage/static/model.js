@@ -58,11 +58,18 @@ function withFaults(state) {
   // A leader takes a moment to notice that it has lost its majority. Without a launcher, it may instead
   // be the balancer that cannot reach the other nodes.
   const majority = Math.floor(state.voters / 2) + 1;
-  const responding = nodes.filter(n => !isUnreachable(n) && n.role !== "learner").length;
+  const responding = nodes.filter(n => !isUnreachable(n) && isVoter(n)).length;
   const majorityLost = state.voters > 0 && responding < majority && (!leader || faults.size > 0);
-  return { ...state, nodes, leader, majority, majorityLost };
+  return { ...state, nodes, leader, responding, majorityLost };
 }
 
+// canSpareLeader reports whether a majority would still be serving without the leader.
+export function canSpareLeader(state) {
+  const serving = state.nodes.filter(n => n.state === "up" && isVoter(n) && !n.leads).length;
+  return serving > (state.voters || state.nodes.length) / 2;
+}
+
+const isVoter = node => !["learner", "stopped"].includes(node.role);
 export const isUnreachable = node => ["down", "paused", "cut_off"].includes(node.state);
 
 // Terminology, which depends on the kind of service.

@@ -1,9 +1,9 @@
 // The node cards and the notes around them. A card's elements are reused, and everything above its
 // buttons has a fixed height, so that a button never moves or loses the focus.
 
-import { createButtons, describeCommand, hasButtons, renderButtons } from "./buttons.js";
+import { createButtons, describeCommand, hasButtons, hasFailure, renderButtons } from "./buttons.js";
 import { byId, element, setContent, setText } from "./dom.js";
-import { formatNumber, formatRate } from "./format.js";
+import { formatCause, formatNumber, formatRate, formatReason } from "./format.js";
 import { isUnreachable, model, nodeNoun, roleLabel } from "./model.js";
 
 const stateLabels = {
@@ -96,6 +96,8 @@ function renderCard(card, node) {
   setText(card.badge, badge);
   card.lines.forEach((line, i) => setContent(line, ...lines[i] ?? []));
   setText(card.status, describeCommand(node) || reason);
+  card.status.title = reason;
+  card.status.classList.toggle("failure", hasFailure(node));
   card.lines[1].hidden = nodeNoun() !== "node"; // other services have no log
   renderButtons(card.buttons, node);
 }
@@ -104,8 +106,7 @@ function describeNode(node) {
   if (!model.live) return { className: "unknown", badge: "Unknown" };
 
   if (isUnreachable(node)) {
-    // Show only the root cause. The event list has the full error.
-    const cause = node.reason?.split(": ").at(-1).replace("context deadline exceeded", "no response");
+    const cause = formatCause(node.reason ?? "");
     const className = node.state === "down" ? "down" : "unready";
     const badge = stateLabels[node.state];
     return node.fault ? { className, badge, lines: [[node.fault.detail]] } : { className, badge, reason: cause };
@@ -116,20 +117,21 @@ function describeNode(node) {
     className: node.leads ? "leader" : up ? "" : "unready",
     badge: node.leads || up ? roleLabel(node.role) : stateLabels[node.state] ?? node.state,
     lines: [describeLoad(node), describeLog(node)],
-    reason: node.reason ?? node.fault?.detail,
+    reason: node.reason ? formatReason(node.reason) : node.fault?.detail,
   };
 }
 
 function describeLog(node) {
   if (!node.applied) return [];
   const index = ["Log index ", bold(formatNumber(node.applied))];
-  const leader = model.state.nodes.find(n => n.leads);
-  if (!leader) return index; // the missing nodes may be further ahead
+  if (!model.state.leader) return index; // the missing nodes may be further ahead
 
-  // Nodes report a few milliseconds apart, so tolerate more lag when the log is growing quickly.
-  const lag = leader.applied - node.applied;
+  // Under load, a node always has a few entries to apply.
   const tolerance = 20 + (model.samples.at(-1)?.writes ?? 0) / 10;
-  return [...index, lag <= tolerance ? ", up to date" : `, ${formatNumber(lag)} behind`];
+  if (node.lag > tolerance) return [...index, `, ${formatNumber(node.lag)} behind`];
+
+  // A node that is not ready may not know how far the leader has got.
+  return node.leads || ["up", "drained"].includes(node.state) ? [...index, ", up to date"] : index;
 }
 
 function describeLoad(node) {
