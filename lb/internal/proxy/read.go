@@ -33,7 +33,8 @@ type backendSource interface {
 // A long poll is a node API read that blocks until something changes. If it fails over, the next node
 // waits only for the time that remains.
 //
-// While no node is ready, a read that accepts stale data is offered once to each node that is running.
+// While no node is ready, a read that accepts stale data is offered once to each of the most up-to-date
+// nodes.
 type readPolicy struct {
 	proxy    *Proxy
 	backends backendSource
