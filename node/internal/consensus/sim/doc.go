@@ -42,6 +42,9 @@
 // node's goroutine until the fault has been injected. Half of the schedules also include a
 // membership change. There is never more than one, so a majority of the disks always survives.
 //
+// A second kind of schedule (lineage_test.go) moves a cluster to other hosts among stray copies, and
+// ends with rival recoveries or an idle successor.
+//
 // # Adding a check
 //
 // Put the check at the point where the rule would first be violated, add its name to the list of

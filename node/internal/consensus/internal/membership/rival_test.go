@@ -6,7 +6,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 )
 
-// Nodes that run 0.1.0 report neither their leader nor when they last had one.
+// A node may know of no leader, and be unable to tell when it last had one.
 func TestSilentPredecessorHasResumedOnceItCanElect(t *testing.T) {
 	node := func(cluster, name string, fenced bool) membership.Neighbour {
 		return membership.Neighbour{

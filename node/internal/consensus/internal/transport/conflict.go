@@ -10,9 +10,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// If a majority of the nodes start from old copies of their data directories and no member notices,
-// the cluster's history diverges. A node with the original history must not follow the new one, or
-// it would apply the new entries on top of unrelated state.
+// If a node starts from an old copy of its data directory, no member notices, and it forms a majority
+// with nodes that lag behind, the cluster's history diverges. A node with the original history must
+// not follow the new one, or it would apply the new entries on top of unrelated state.
 //
 // This file detects divergence by checking a leader's messages against two properties from figure 3
 // of the Raft paper. A correct cluster never violates either of them:
