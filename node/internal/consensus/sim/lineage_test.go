@@ -161,6 +161,43 @@ func TestCopyOnRetiredNameCannotStopMovedCluster(t *testing.T) {
 	}
 }
 
+func TestCopyThatGrewOnRetiredNamesCannotStopMovedCluster(t *testing.T) {
+	t.Parallel()
+	for _, pattern := range []bool{false, true} {
+		runMoving(t, fmt.Sprint("pattern=", pattern), 0, pattern, func(m *movingCluster) {
+			m.grow(3, 4, 5)
+			m.retire(0, 1, 2)
+
+			m.refuseBetween([]int{0, 1}, m.members)
+			m.startCopy(0, m.backups[3])
+			m.start(1)
+			m.awaitReady(slowLimit, 0, 1)
+			m.heal()
+			time.Sleep(quietPeriod)
+			m.restart(m.members...)
+			m.checkKeptServing(m.members...)
+		})
+	}
+}
+
+// A recovery forgets the removals, so the cluster has none of its listed members.
+func TestCopyOnRetiredNameCannotStopMovedClusterAfterRecovery(t *testing.T) {
+	t.Parallel()
+	runMoving(t, "pattern", 0, true, func(m *movingCluster) {
+		m.grow(3, 4, 5)
+		m.retire(0, 1, 2)
+		m.wipe(4, 5)
+		m.kill(3)
+		m.recover(3)
+		m.start(m.members...)
+		m.awaitReady(slowLimit, m.members...)
+
+		m.startCopy(0, m.backups[3])
+		m.checkOneWriter()
+		m.checkKeptServing(m.members...)
+	})
+}
+
 func TestRecoveriesOnNodesThatJoinedLaterAreRivals(t *testing.T) {
 	t.Parallel()
 	for retired := range 4 {
@@ -388,5 +425,13 @@ func TestMemberRejoinsSoleMemberThatListsOnlyItself(t *testing.T) {
 		c.must(c.node(0).Group.AddMember(c.changeContext(), "n2"))
 		c.start(1)
 		c.awaitVoter(slowLimit, 1)
+
+		// Once it has restarted as a single node, an old name grows it like any other.
+		c.must(c.node(0).Group.RemoveMember(c.changeContext(), "n2"))
+		c.wipe(1)
+		c.kill(0)
+		c.start(0)
+		c.awaitReady(slowLimit, 0)
+		c.wantCode(c.node(0).Group.AddMember(c.changeContext(), "n2"), "lists_only_itself", "initial_cluster_state")
 	})
 }

@@ -51,11 +51,13 @@ func (v Viewpoint) MustLook() bool {
 }
 
 // Rivals returns the nodes of other clusters that list v and could be accepting writes too. It
-// ignores predecessors. A cluster in known remains a rival while it has no leader.
+// ignores predecessors. A sole member is no rival to a larger cluster, because it always looks and
+// stops itself. A cluster in known remains a rival while it has no leader.
 func (v Viewpoint) Rivals(others []Neighbour, known []Neighbour) (rivals []Neighbour) {
 	candidates := slices.DeleteFunc(slices.Clone(others), func(n Neighbour) bool {
 		listsUs := slices.Contains(slices.Concat(n.Listed, n.Future, n.Members), v.Name)
-		return n.Cluster == "" || n.Cluster == v.Cluster || n.Superseded || v.fences(n) || !listsUs
+		givesWay := len(n.Members) == 1 && len(v.Members) > 1
+		return n.Cluster == "" || n.Cluster == v.Cluster || n.Superseded || v.fences(n) || !listsUs || givesWay
 	})
 
 	return slices.DeleteFunc(slices.Clone(candidates), func(n Neighbour) bool {

@@ -42,6 +42,7 @@ type Reconfigurer struct {
 	wakeup     chan struct{} // wakes Run for an immediate check
 	applicants sync.Map      // name -> most recent applicant
 	statuses   sync.Map      // member id -> most recent Status
+	removed    sync.Map      // set of the names that this process has removed
 
 	// checking is the set of applicants that handleJoinRequest is currently verifying, keyed by id
 	// for members and by name otherwise. We allow only one check per applicant at a time, because
