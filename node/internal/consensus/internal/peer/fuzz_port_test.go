@@ -102,7 +102,11 @@ func FuzzRaftPort(f *testing.F) {
 
 // wireFormat returns the expected encoding of resp.
 func wireFormat(resp ReadIndexResponse) []byte {
-	b, _ := binary.Append(nil, binary.BigEndian, resp) // cannot fail for a fixed-size type
+	var status byte
+	if resp.OK {
+		status = byte(1 + resp.Age/(20*time.Millisecond))
+	}
+	b, _ := binary.Append([]byte{status}, binary.BigEndian, [...]uint64{resp.Number, resp.Term, resp.Index}) // cannot fail for a fixed-size type
 	return b
 }
 
@@ -222,6 +226,7 @@ func FuzzFrame(f *testing.F) {
 // exactly one request for each.
 func FuzzBriefAnswers(f *testing.F) {
 	f.Add(wireFormat(ReadIndexResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
+	f.Add(wireFormat(ReadIndexResponse{OK: true, Number: 1, Age: MaxIndexAge}))
 	f.Add(append(wireFormat(ReadIndexResponse{Number: 1}), wireFormat(ReadIndexResponse{Number: 1 << 63})...))
 
 	f.Fuzz(func(t *testing.T, in []byte) {
@@ -244,9 +249,7 @@ func FuzzBriefAnswers(f *testing.F) {
 			t.Errorf("input %q: client sent %d bytes, want %d", in, len(requests), want)
 		}
 		for i, resp := range got {
-			encoded := wireFormat(resp)
-			encoded[0] = in[i*responseBytes] // any non-zero byte means true
-			if !bytes.Equal(encoded, in[i*responseBytes:][:responseBytes]) {
+			if !bytes.Equal(wireFormat(resp), in[i*responseBytes:][:responseBytes]) {
 				t.Errorf("input %q: response %d decoded to %+v, which does not match the input", in, i, resp)
 			}
 		}
