@@ -1,4 +1,4 @@
-// Package etcd runs the installed etcd behind dengine-lb, using the commands in
+// Package etcd runs etcd behind dengine-lb, using the commands in
 // docs/guides/balancer.md. It is shared by their test and their benchmark.
 package etcd
 
@@ -18,49 +18,90 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Cluster is three etcd members with default timeouts that require client certificates.
+// Newest is where .ci/run builds the version of etcd that bench/compare requires, relative to the
+// repository's root.
+const Newest = "bin/etcd-newest/etcd"
+
+// A Cluster is a set of etcd members with default timeouts that require client certificates.
 type Cluster struct {
 	Members []*harness.Process // HTTP is the client address
 	// CA is the path of the CA's certificate. ClientCert and ClientKey are those of a key pair that
 	// the members accept.
 	CA, ClientCert, ClientKey string
 
-	t      harness.T
-	client *http.Client
+	t            harness.T
+	program, dir string
+	peers        []string // NAME=URL
+	client       *http.Client
 }
 
-// Start starts a cluster and waits for it to elect a leader.
+// Start starts three members of the installed etcd and waits for them to elect a leader.
 func Start(t harness.T) *Cluster {
 	t.Helper()
 	program, err := harness.LookPath("etcd")
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := t.TempDir()
-	c := &Cluster{t: t}
-	c.issueCerts(dir)
+	return StartProgram(t, program, 3)
+}
 
-	clientAddrs, peerAddrs := harness.FreePorts(t, 3), harness.FreePorts(t, 3)
-	var peers []string
-	for i, addr := range peerAddrs {
-		peers = append(peers, fmt.Sprintf("etcd%d=http://%s", i+1, addr))
+// StartProgram is like Start, but takes the absolute path of etcd and the number of members.
+func StartProgram(t harness.T, program string, size int) *Cluster {
+	t.Helper()
+	c := &Cluster{t: t, program: program, dir: t.TempDir()}
+	c.issueCerts(c.dir)
+
+	for range size {
+		c.addPeer()
 	}
-
-	for i, addr := range clientAddrs {
-		name, peerURL, _ := strings.Cut(peers[i], "=")
-		p := harness.StartProcess(t, dir, program, []string{
-			"--name", name, "--initial-cluster", strings.Join(peers, ","),
-			"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
-			"--listen-client-urls", "https://" + addr, "--advertise-client-urls", "https://" + addr,
-			"--cert-file", "member/node.crt", "--key-file", "member/node.key", "--client-cert-auth", "--trusted-ca-file", c.CA,
-		}, "ETCD_UNSUPPORTED_ARCH="+runtime.GOARCH)
-		t.Cleanup(p.Kill) // on SIGTERM, the last leader would spend seconds trying to hand over
-		p.Name, p.HTTP = name, addr
-		c.Members = append(c.Members, p)
+	for range size {
+		c.startMember("new")
 	}
 
 	c.Leader()
 	return c
+}
+
+// addPeer chooses the name and peer URL of another member, and returns the URL.
+func (c *Cluster) addPeer() string {
+	url := "http://" + harness.FreePorts(c.t, 1)[0]
+	c.peers = append(c.peers, fmt.Sprintf("etcd%d=%s", len(c.peers)+1, url))
+	return url
+}
+
+// startMember starts the first peer that is not in Members yet. state is "new" or "existing".
+func (c *Cluster) startMember(state string) *harness.Process {
+	c.t.Helper()
+	name, peerURL, _ := strings.Cut(c.peers[len(c.Members)], "=")
+	addr := harness.FreePorts(c.t, 1)[0]
+	p := harness.StartProcess(c.t, c.dir, c.program, []string{
+		"--name", name, "--initial-cluster", strings.Join(c.peers, ","), "--initial-cluster-state", state,
+		"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL,
+		"--listen-client-urls", "https://" + addr, "--advertise-client-urls", "https://" + addr,
+		"--cert-file", "member/node.crt", "--key-file", "member/node.key", "--client-cert-auth", "--trusted-ca-file", c.CA,
+	}, "ETCD_UNSUPPORTED_ARCH="+runtime.GOARCH)
+	c.t.Cleanup(p.Kill) // on SIGTERM, the last leader would spend seconds trying to hand over
+
+	p.Name, p.HTTP = name, addr
+	c.Members = append(c.Members, p)
+	return p
+}
+
+// AddLearner adds a member as a learner, and waits until it follows the leader.
+func (c *Cluster) AddLearner() *harness.Process {
+	c.t.Helper()
+	request := fmt.Sprintf(`{"peerURLs": [%q], "isLearner": true}`, c.addPeer())
+	harness.Eventually(c.t, "etcd to add a learner", func() error { // it refuses during its first 5 s
+		resp, err := harness.Do(c.client, http.MethodPost, "https://"+c.Leader().HTTP+"/v3/cluster/member/add", request)
+		if err == nil && resp.Status != http.StatusOK {
+			return errors.New(resp.Body)
+		}
+		return err
+	})
+
+	learner := c.startMember("existing")
+	c.Leader()
+	return learner
 }
 
 // issueCerts writes one certificate for the members and one for clients to dir.

@@ -1,0 +1,184 @@
+package redis_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/redis"
+)
+
+const repoRoot = "../.."
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+
+func start(t *testing.T) *redis.Cluster {
+	t.Helper()
+	if _, err := harness.LookPath("redis-server"); err != nil {
+		harness.Skip(t, "redis-server is not in PATH; .ci/install installs it")
+	}
+	return redis.Start(t)
+}
+
+// A balancer is dengine-lb in front of a cluster whose servers were all up when it started.
+type balancer struct {
+	*harness.Process
+	replicas string
+}
+
+func startBalancer(t *testing.T, c *redis.Cluster) balancer {
+	t.Helper()
+	process, replicas := c.StartBalancer(repoRoot, redis.Password)
+	for _, server := range c.Servers {
+		waitForState(t, process, server, "up", "")
+	}
+	return balancer{process, replicas}
+}
+
+// waitForState waits until /status shows server in a state, with a reason that contains the given text.
+func waitForState(t *testing.T, balancer, server *harness.Process, state, reason string) {
+	t.Helper()
+	harness.Eventually(t, server.Name+" to be "+state, func() error {
+		resp, err := harness.Do(http.DefaultClient, http.MethodGet, "http://"+balancer.Health+"/status", "")
+		if err != nil {
+			return err
+		}
+		var status lb.Status
+		if err := json.Unmarshal([]byte(resp.Body), &status); err != nil {
+			return err
+		}
+
+		if !slices.ContainsFunc(status.Backends, func(be lb.BackendStatus) bool {
+			return be.HTTP == server.HTTP && be.State == state && strings.Contains(be.Reason, reason)
+		}) {
+			return fmt.Errorf("status is %s", resp.Body)
+		}
+		return nil
+	})
+}
+
+func do(t *testing.T, addr, command string) string {
+	t.Helper()
+	reply, err := redis.Do(addr, command)
+	if err != nil {
+		t.Fatalf("%s: %v", command, err)
+	}
+	return reply
+}
+
+// serversBehind opens several connections to addr, and returns the names of the servers that they reach.
+func serversBehind(t *testing.T, c *redis.Cluster, addr string) string {
+	t.Helper()
+	var names []string
+	for range 12 {
+		_, port, _ := strings.Cut(do(t, addr, "CONFIG GET port"), "\n")
+		i := slices.IndexFunc(c.Servers, func(p *harness.Process) bool { return strings.HasSuffix(p.HTTP, ":"+port) })
+		names = append(names, c.Servers[i].Name)
+	}
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), " ")
+}
+
+func TestRestartedFormerPrimaryGetsNoClients(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	b := startBalancer(t, c)
+	old := c.Primary()
+	if got := serversBehind(t, c, b.HTTP); got != old.Name {
+		t.Fatalf("the primary's port leads to %s, want %s", got, old.Name)
+	}
+
+	old.Kill()
+	promoted := serversBehind(t, c, b.HTTP) // the first connection waits for the failover
+	harness.Eventually(t, "a write", func() error {
+		_, err := redis.Do(b.HTTP, "SET colour blue") // rejected until a replica has connected
+		return err
+	})
+
+	c.Sentinel.Kill() // so that the former primary keeps its role
+	old.Start()
+	waitForState(t, b.Process, old, "deposed", "")
+	if got := serversBehind(t, c, b.HTTP); got != promoted {
+		t.Errorf("the primary's port leads to %s, want %s", got, promoted)
+	}
+	if got := serversBehind(t, c, b.replicas); strings.Contains(got, old.Name) {
+		t.Errorf("the replicas' port leads to %s, including the former primary", got)
+	}
+
+	c.Sentinel.Start()
+	waitForState(t, b.Process, old, "up", "")
+	if got := do(t, old.HTTP, "GET colour"); got != "blue" {
+		t.Errorf("back in rotation, the former primary has %q, want blue", got)
+	}
+}
+
+func TestLoadingReplicaGetsNoClients(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	b := startBalancer(t, c)
+	if got, want := serversBehind(t, c, b.replicas), "redis2 redis3"; got != want {
+		t.Fatalf("the replicas' port leads to %s, want %s", got, want)
+	}
+
+	replica := c.Servers[1]
+	do(t, b.HTTP, `EVAL "for i = 1, 5000 do redis.call('SET', i, string.rep('x', 1024)) end" 0`)
+	harness.Until(t, "the keys to reach the replica", func() bool { return do(t, replica.HTTP, "DBSIZE") == "5000" })
+	do(t, replica.HTTP, "CONFIG SET rdbcompression no")
+	do(t, replica.HTTP, "SAVE")
+	replica.Kill()
+	replica.StartWith("--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024")
+
+	waitForState(t, b.Process, replica, "down", "^loading:0")
+	if got, want := serversBehind(t, c, b.replicas), "redis3"; got != want {
+		t.Errorf("while redis2 is loading, the replicas' port leads to %s, want %s", got, want)
+	}
+
+	do(t, replica.HTTP, "CONFIG SET key-load-delay 0")
+	waitForState(t, b.Process, replica, "up", "")
+}
+
+func TestConnectionsLeaveReplacedPrimary(t *testing.T) {
+	t.Parallel()
+	for name, replace := range map[string]func(*testing.T, *redis.Cluster){
+		"switchover": func(t *testing.T, c *redis.Cluster) { do(t, c.Sentinel.HTTP, "SENTINEL FAILOVER "+redis.Group) },
+		"freeze":     func(_ *testing.T, c *redis.Cluster) { c.Primary().Signal(syscall.SIGSTOP) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := start(t)
+			b := startBalancer(t, c)
+			old := c.Primary()
+			conn, err := redis.Dial(b.HTTP, harness.WaitTimeout)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+
+			replace(t, c)
+			if _, err := conn.Read(make([]byte, 1)); os.IsTimeout(err) {
+				t.Fatal("the connection to the former primary stayed open")
+			}
+			if got := serversBehind(t, c, b.HTTP); strings.Contains(got, old.Name) {
+				t.Errorf("the primary's port leads to %s, including the former primary", got)
+			}
+		})
+	}
+}
+
+func TestWrongPasswordIsExplained(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	process, _ := c.StartBalancer(repoRoot, "swordfish")
+
+	waitForState(t, process, c.Servers[0], "down", "check the user and password")
+	if log := process.Log(); strings.Contains(log, "swordfish") {
+		t.Errorf("the log contains the password:\n%s", log)
+	}
+}
