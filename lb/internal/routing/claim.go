@@ -20,9 +20,9 @@ import (
 //   - A server can restart with a role that it no longer has, as Redis does until Sentinel demotes
 //     it. A backend's claim therefore waits while another primary is passing its checks, if the
 //     backend has been the primary or gone from up to unreachable since its replica path last
-//     succeeded, or if it goes straight from unreachable to primary. Without a replica path, a real
-//     second promotion looks the same, and takes effect only once the old primary steps down or
-//     fails its checks.
+//     succeeded, or if it goes from unreachable to primary without having been a follower. Without a
+//     replica path, a real second promotion looks the same, and takes effect only once the old primary
+//     steps down or fails its checks.
 //
 // The loser receives no reads either, because it does not see the winner's writes. The exception is
 // a service with a replica path whose backends have only ever claimed the lead, as with a catch-all
@@ -30,7 +30,7 @@ import (
 
 // updateClaim updates the backend's claim state for a new observation, which has not been stored yet.
 // Registry.mu must be held.
-func (be *Backend) updateClaim(o healthcheck.Observation) {
+func (be *Backend) updateClaim(o healthcheck.Observation, checks healthcheck.Checks) {
 	if !o.Report.Primary && reportsRole(o) {
 		be.claim = 0
 		be.promotedAt = time.Time{}
@@ -43,7 +43,10 @@ func (be *Backend) updateClaim(o healthcheck.Observation) {
 	}
 
 	wentDown := last.Up && !reportsRole(o) // a replica fails its check when it loses its primary
-	appearedAsPrimary := o.Report.Primary && !reportsRole(last)
+
+	// A server has no role while it loads its data. So may a follower, unless a pattern identifies those.
+	mayBeLoading := !o.Up && reportsRole(o) && len(checks.ReplicaMatch) > 0
+	appearedAsPrimary := (o.Report.Primary || mayBeLoading) && !reportsRole(last)
 	switch {
 	case o.Report.Following:
 		be.mayHaveOldRole = false

@@ -68,6 +68,29 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 	}
 }
 
+// The balancer has never seen a as the primary, because it started after the failover.
+func TestPrimaryThatLoadsItsDataFirstDoesNotDisplaceHealthyOne(t *testing.T) {
+	t.Parallel()
+	for history, want := range map[string]string{
+		"b=primary a=refused a=neither a=primary":           "b",
+		"b=primary a=neither a=primary":                     "b",
+		"b=primary a=neither b=refused a=primary":           "a",
+		"b=primary a=neither a=replica a=neither a=primary": "a",
+	} {
+		cfg := threeBackends()
+		cfg.Checks.PrimarySend = `INFO\r\n`
+		cfg.Checks.ReplicaMatch = []string{"^role:slave"}
+		r := New(t.Context(), cfg, zap.NewNop())
+		for event := range strings.FieldsSeq(history) {
+			r.play(event)
+		}
+
+		if got := r.View().Leader().Name(); got != want {
+			t.Errorf("%s: leader = %q, want %s", history, got, want)
+		}
+	}
+}
+
 func TestSupersededPrimaryIsNotAReader(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
