@@ -29,7 +29,7 @@ type model struct {
 	next, term uint64 // of the next entry
 	wraps      int
 
-	copies    []harness.Directory // the files at the last few starts and checkpoints
+	copies    []harness.Directory // the files at the last few starts, checkpoints and truncations
 	truncated bool                // whether nothing has been appended since the last truncation
 }
 
@@ -80,12 +80,20 @@ func (m *model) check() {
 // open opens the log. As on a full disk, it sometimes goes without the journal.
 func (m *model) open() {
 	var err error
-	m.log, err = Open(m.dir, Options{})
+	m.log, err = Open(m.dir, Options{Run: m.run})
 	must(m.t, err)
 	if m.rng.IntN(6) > 0 {
 		must(m.t, m.log.StartJournal(0))
 	}
 	m.copyFiles()
+}
+
+// run is a Runner that copies the files in the middle of a truncation.
+func (m *model) run(w Write, do func() error) error {
+	if w.Op == opEnd && !w.Background {
+		m.copyFiles()
+	}
+	return run(w, do)
 }
 
 func (m *model) copyFiles() {
@@ -174,7 +182,9 @@ func (m *model) conflict() {
 	for range 8 {
 		m.store(100)
 	}
-	m.checkReverted(m.copies[len(m.copies)-1], fileName)
+	for _, old := range m.copies[len(m.copies)-2:] { // from before and during the truncation
+		m.checkReverted(old, fileName)
+	}
 }
 
 // installSnapshot empties the log, which may then continue before or after its old end.
