@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/failover"
@@ -13,7 +14,7 @@ type reader func(name string) benchmark.Results
 
 // docTables returns the tables for the markers in the docs, keyed by name.
 func docTables(read reader) map[string]string {
-	faults, clients := read("failover"), read("clients")
+	faults, clients, systems := read("failover"), read("clients"), read("systems")
 	return map[string]string{
 		"headline-failovers": failoverTable(faults, &benchmark.Sheet{HideRanges: true},
 			[]label{leaderFaults[0], leaderFaults[1]},
@@ -25,8 +26,9 @@ func docTables(read reader) map[string]string {
 		"clients":   clientTable(clients, read("slow-fsync/clients")),
 		"proxy":     proxyTable(read("proxy")),
 		"restart":   restartTable(read("restart")),
-		"patroni":   read("patroni").EventTable(),
-		"gateway":   read("gateway").EventTable(),
+		"etcd":      systems.ServiceSummary("etcd"),
+		"redis":     systems.ServiceSummary("redis"),
+		"patroni":   systems.ServiceSummary("patroni"),
 	}
 }
 
@@ -40,6 +42,7 @@ func pages(read reader) map[string]string {
 	out := map[string]string{
 		"failover.md":           page("make failover FAULT=all FRONT=all", allFaultsTable(read("failover"))),
 		"hostile.md":            page("make hostile", read("hostile").AttackTable()),
+		"systems.md":            page("make systems", systemsTables(read("systems"))),
 		"slow-fsync/clients.md": page("bench/slow-fsync.sh 5", read("slow-fsync/clients").LoadTables()),
 	}
 	for _, name := range []string{"clients", "proxy", "reads", "writes", "transactions", "scale"} {
@@ -99,6 +102,15 @@ func allFaultsTable(r benchmark.Results) string {
 		})
 	}
 	return s.Table([]string{"fault", "through", "faults", "pause", "failed", "lost", "doubled", "slowest request"}, rows)
+}
+
+// systemsTables returns the figures for every proxy, followed by the targets that dengine-lb misses.
+func systemsTables(r benchmark.Results) string {
+	missed := r.MissedServiceTargets()
+	if len(missed) == 0 {
+		return r.ServiceTable()
+	}
+	return r.ServiceTable() + "\n## Missed targets\n\n- " + strings.Join(missed, "\n- ") + "\n"
 }
 
 // largeTable returns the figures for a million keys.
