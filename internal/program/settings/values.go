@@ -130,7 +130,10 @@ func formatBytes[T int | int64](n T) string {
 }
 
 // resetter is implemented by list values.
-type resetter interface{ Reset() }
+type resetter interface {
+	Reset()
+	split(env string) []string // returns the elements in an environment variable
+}
 
 type list[T any] struct {
 	target *[]T
@@ -139,6 +142,10 @@ type list[T any] struct {
 }
 
 func (l list[T]) Reset() { *l.target = nil }
+
+func (list[T]) split(env string) []string {
+	return strings.FieldsFunc(strings.TrimSpace(env), func(r rune) bool { return r == ';' })
+}
 
 func (l list[T]) Set(s string) error {
 	v, err := l.parse(strings.TrimSpace(s))
@@ -173,6 +180,21 @@ func ExpandedList[T any](p *[]T, parse func(string) ([]T, error), format func(T)
 
 // Strings returns a flag.Value that stores a list of strings in p; see List.
 func Strings(p *[]string) flag.Value { return List(p, parseString, identity) }
+
+// Lines is like Strings, but for text in which spaces and semicolons matter. An environment variable has
+// one element on each line. Empty elements are ignored.
+func Lines(p *[]string) flag.Value { return lines{list[string]{target: p, format: identity}} }
+
+type lines struct{ list[string] }
+
+func (lines) split(env string) []string { return strings.Split(env, "\n") }
+
+func (l lines) Set(s string) error {
+	if s != "" {
+		*l.target = append(*l.target, s)
+	}
+	return nil
+}
 
 func parseString[T ~string](s string) (T, error) { return T(s), nil }
 
