@@ -44,8 +44,8 @@ func (be *Backend) updateClaim(o healthcheck.Observation, checks healthcheck.Che
 
 	wentDown := last.Up && !reportsRole(o) // a replica fails its check when it loses its primary
 
-	// A server has no role while it loads its data. So may a follower, unless a pattern identifies those.
-	mayBeLoading := !o.Up && reportsRole(o) && len(checks.ReplicaMatch) > 0
+	// Redis has no role while it loads its data. Nor has a follower, unless a pattern identifies those.
+	mayBeLoading := !o.Up && reportsRole(o) && checks.PrimarySend != "" && len(checks.ReplicaMatch) > 0
 	appearedAsPrimary := (o.Report.Primary || mayBeLoading) && !reportsRole(last)
 	switch {
 	case o.Report.Following:
