@@ -115,6 +115,29 @@ func TestConnectionIsNotUsedCloseToBackendsIdleTimeout(t *testing.T) {
 	}
 }
 
+// The next close could cross a write, so the pool must stay further away from it.
+func TestPoolGrowsCautiousIfBackendClosesIdleConnectionsSoon(t *testing.T) {
+	t.Parallel()
+	for closedAfter, wantReuse := range map[time.Duration]bool{50 * time.Minute: false, 2 * time.Hour: true} {
+		p := newTestPool(idleBackend(t), testLimits(1))
+		t.Cleanup(p.Close)
+
+		closed := mustGet(t, p)
+		closed.answered = closed.answered.Add(-closedAfter)
+		if err := closed.Conn.Conn.(*net.TCPConn).CloseRead(); err != nil { // like a close by the backend
+			t.Fatal(err)
+		}
+		p.Put(closed)
+
+		next := mustGet(t, p)
+		next.answered = next.answered.Add(-30 * time.Minute)
+		if got := p.isReusable(next, true); got != wantReuse {
+			t.Errorf("after a close at %v: connection is reusable = %v, want %v", closedAfter, got, wantReuse)
+		}
+		p.Drop(next)
+	}
+}
+
 // When a backend is removed, requests queued for its connections must be woken so that they can try
 // another backend.
 func TestQueuedRequestsWakeWhenPoolCloses(t *testing.T) {

@@ -12,6 +12,10 @@ import (
 // privateSweepInterval is how often idle private connections are checked for expiry.
 const privateSweepInterval = 250 * time.Millisecond
 
+// maxPrivateFactor limits how long a private connection stays idle, as a multiple of Limits.SafeIdleTime.
+// A backend with few workers may announce a long timeout, and each client would then hold one.
+const maxPrivateFactor = 4
+
 // An Owner identifies a client connection. It must be comparable.
 type Owner any
 
@@ -52,8 +56,10 @@ func (p *Pool) expirePrivate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	limit := min(p.limits.IdleTimeout, maxPrivateFactor*p.safeIdleTime)
 	for owner, conn := range p.private {
-		if conn.mayCloseSoon(true) || time.Since(conn.idleSince) > p.limits.IdleTimeout {
+		if p.mayCloseSoon(conn, true) || time.Since(conn.idleSince) > limit {
+			p.checkAlive(conn) // in case the backend has closed it first
 			p.closePrivate(owner)
 		}
 	}

@@ -80,7 +80,7 @@ func TestPrivateConnectionIsKeptWhileItIsSafeToUse(t *testing.T) {
 		{0, time.Hour, false},
 		{time.Hour, 30 * time.Minute, false},
 		{6 * time.Hour, 2 * time.Hour, true},
-		{100 * time.Hour, 11 * time.Hour, false},
+		{100 * time.Hour, 5 * time.Hour, false},
 	} {
 		limits := testLimits(1)
 		limits.SafeIdleTime, limits.IdleTimeout = time.Hour, 10*time.Hour
