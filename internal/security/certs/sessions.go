@@ -46,7 +46,15 @@ func (s *Sessions) Resume(config *tls.Config) *tls.Config {
 	}}
 }
 
-// cacheFor returns the cache for connections that present chain.
+// Suspend stops resuming sessions until the current ones would have expired. Call it if a handshake fails,
+// because some servers issue tickets and then abort every handshake that presents one.
+func (s *Sessions) Suspend() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cache = nil
+}
+
+// cacheFor returns the cache for connections that present chain, or nil if they must not resume.
 func (s *Sessions) cacheFor(chain [][]byte, now time.Time) tls.ClientSessionCache {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -91,6 +91,17 @@ func TestSessionsAreResumedUntilCertificatesChange(t *testing.T) {
 				}
 			}
 
+			sessions.Suspend()
+			for range 2 {
+				if got, err := visit(); got != "name= resumed=false" {
+					t.Errorf("after Suspend: the server saw %q (error: %v), want a full handshake", got, err)
+				}
+			}
+
+			now = now.Add(time.Minute)
+			if _, err := visit(); err != nil { // so that the next visit has a session
+				t.Fatal(err)
+			}
 			writeFile(t, dir+"/ca.crt", readFile(t, issue(t, "n1")+"/ca.crt"))
 			_, err = visit()
 			checkError(t, "after removing the server's CA", err, "unknown authority")
