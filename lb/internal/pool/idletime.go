@@ -16,16 +16,24 @@ func (p *Pool) isReusable(conn *Conn, isFinal bool) bool {
 
 // checkAlive is like Conn.isAlive, but also learns from a close.
 func (p *Pool) checkAlive(conn *Conn) bool {
-	if conn.isAlive() {
-		return true
+	alive := conn.isAlive()
+	if !alive {
+		p.RecordClose(conn)
 	}
+	return alive
+}
 
-	closedSoon := time.Since(conn.answered) < p.safeIdleTime+privateSweepInterval
-	if conn.announcedTimeout == 0 && closedSoon {
+// RecordClose notes that the backend has closed conn since its last response.
+func (p *Pool) RecordClose(conn *Conn) {
+	idle := time.Since(conn.answered)
+	if conn.announcedTimeout == 0 && idle >= p.cautiousIdleTime() && idle < p.safeIdleTime+privateSweepInterval {
 		p.closedSoonAt.Store(new(time.Now()))
 	}
-	return false
 }
+
+// cautiousIdleTime replaces Limits.SafeIdleTime during cautionPeriod. By default, it is half of a timeout
+// of one second.
+func (p *Pool) cautiousIdleTime() time.Duration { return p.safeIdleTime * 2 / 5 }
 
 // mayCloseSoon reports whether half of the backend's idle timeout has passed. The other half allows for the
 // time that the response and the next request spend in transit. If the backend has not announced a timeout,
@@ -37,7 +45,7 @@ func (p *Pool) mayCloseSoon(conn *Conn, isFinal bool) bool {
 
 	assumed := p.safeIdleTime
 	if at := p.closedSoonAt.Load(); at != nil && time.Since(*at) < cautionPeriod {
-		assumed = assumed * 2 / 5 // by default, half of a timeout of one second
+		assumed = p.cautiousIdleTime()
 	}
 	return time.Since(conn.answered) >= cmp.Or(conn.announcedTimeout/2, assumed)
 }

@@ -118,7 +118,7 @@ func TestConnectionIsNotUsedCloseToBackendsIdleTimeout(t *testing.T) {
 // The next close could cross a write, so the pool must stay further away from it.
 func TestPoolGrowsCautiousIfBackendClosesIdleConnectionsSoon(t *testing.T) {
 	t.Parallel()
-	for closedAfter, wantReuse := range map[time.Duration]bool{50 * time.Minute: false, 2 * time.Hour: true} {
+	for closedAfter, wantReuse := range map[time.Duration]bool{time.Minute: true, 50 * time.Minute: false, 2 * time.Hour: true} {
 		p := newTestPool(idleBackend(t), testLimits(1))
 		t.Cleanup(p.Close)
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/dengine/dengine/lb/internal/retry"
 	"github.com/valyala/fasthttp"
 )
 
@@ -50,6 +51,9 @@ func (t *Trip) sendDedicated() Result {
 		result := t.failed(err)
 		result.Sent = conn.Wrote
 		result.Reused = conn.Used
+		if result.Reused && result.Kind == retry.Broken {
+			conns.RecordClose(conn)
+		}
 		t.Discard()
 		return result
 	}
