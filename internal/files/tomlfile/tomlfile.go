@@ -2,6 +2,7 @@
 package tomlfile
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -21,6 +22,9 @@ const (
 // optional, so that an unterminated string is scanned only once.
 var token = regexp.MustCompile(`(?s)([=.\[{])|#[^\n]*|` +
 	`"""(?:[^\\]|\\.)*?(?:"{3,5}|\\?$)|'''.*?(?:'{3,5}|$)|"(?:[^"\\\n]|\\.)*"?|'[^'\n]*'?`)
+
+// quotedText matches the part of a syntax error that repeats a value, which may be a password.
+var quotedText = regexp.MustCompile(`,? but (got|found) ".*" instead`)
 
 // Read parses the file at path, which may be a pipe.
 func Read(path string) (map[string]any, error) {
@@ -43,6 +47,10 @@ func Read(path string) (map[string]any, error) {
 
 	var doc map[string]any
 	err = toml.Unmarshal(text, &doc)
+	if syntax, ok := errors.AsType[toml.ParseError](err); ok {
+		syntax.Message = quotedText.ReplaceAllString(syntax.Message, "")
+		return nil, syntax
+	}
 	return doc, err
 }
 

@@ -37,3 +37,16 @@ func TestLimits(t *testing.T) {
 		}
 	}
 }
+
+func TestSyntaxErrorDoesNotRepeatValue(t *testing.T) {
+	for _, value := range []string{`"hunter2\user"`, `"hunter2\xyz"`, `"hunter2\Uz"`, `"hunter2\q"`, `"hunter2`} {
+		path := filepath.Join(t.TempDir(), "config.toml")
+		if err := os.WriteFile(path, []byte("a = "+value), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := tomlfile.Read(path)
+		if text := fmt.Sprint(err); !strings.Contains(text, "line 1") || strings.Contains(text, "hunter2") {
+			t.Errorf("%s: error = %v, want one with the line but not the value", value, err)
+		}
+	}
+}
