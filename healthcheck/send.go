@@ -39,7 +39,7 @@ func (p *Prober) sendReport(ctx context.Context, timeout time.Duration) (Report,
 	case err != nil:
 		return Report{}, err
 	case notPrimary == "":
-		return Report{Role: RoleLeader, Primary: true, Ready: true}, nil
+		return Report{Role: RoleLeader, Primary: true, Ready: true, LacksReplicas: redisLacksReplicas.Match(r.body)}, nil
 	case len(c.ReplicaMatch) == 0:
 		return Report{}, p.explainReply(r, notPrimary+" (to use replicas, set replica-match)")
 	}
@@ -162,6 +162,9 @@ func (p *Prober) explainReply(r reply, mismatch string) error {
 	}
 	return NoRoleError(fmt.Sprintf("the reply starts with %s, and %s", p.quote(r.body), mismatch))
 }
+
+// redisLacksReplicas matches the INFO of a primary that has min-replicas-to-write, but no replica.
+var redisLacksReplicas = regexp.MustCompile(`(?m)^min_slaves_good_slaves:0\b`)
 
 // redisError matches an error in the protocol of Redis and Valkey, and captures its code.
 var redisError = regexp.MustCompile(`(?m)^-([A-Z]+) .*`)

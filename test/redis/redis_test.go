@@ -97,10 +97,7 @@ func TestRestartedFormerPrimaryGetsNoClients(t *testing.T) {
 
 	old.Kill()
 	promoted := serversBehind(t, c, b.HTTP) // the first connection waits for the failover
-	harness.Eventually(t, "a write", func() error {
-		_, err := redis.Do(b.HTTP, "SET colour blue") // rejected until a replica has connected
-		return err
-	})
+	do(t, b.HTTP, "SET colour blue")
 
 	c.Sentinel.Kill() // so that the former primary keeps its role
 	old.Start()
@@ -165,10 +162,27 @@ func TestConnectionsLeaveReplacedPrimary(t *testing.T) {
 			if _, err := conn.Read(make([]byte, 1)); os.IsTimeout(err) {
 				t.Fatal("the connection to the former primary stayed open")
 			}
+			do(t, b.HTTP, "SET colour blue") // the new primary would reject this until it has a replica
 			if got := serversBehind(t, c, b.HTTP); strings.Contains(got, old.Name) {
 				t.Errorf("the primary's port leads to %s, including the former primary", got)
 			}
 		})
+	}
+}
+
+func TestPrimaryWithoutReplicasStillServesReads(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	do(t, c.Primary().HTTP, "SET colour blue")
+	c.Servers[1].Kill()
+	c.Servers[2].Kill()
+	harness.Until(t, "the primary to miss its replicas", func() bool {
+		return strings.Contains(do(t, c.Servers[0].HTTP, "INFO replication"), "min_slaves_good_slaves:0")
+	})
+
+	process, _ := c.StartBalancer(repoRoot, redis.Password)
+	if got := do(t, process.HTTP, "GET colour"); got != "blue" {
+		t.Errorf("GET colour = %q, want blue", got)
 	}
 }
 
