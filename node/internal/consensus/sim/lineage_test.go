@@ -161,6 +161,18 @@ func TestCopyOnRetiredNameCannotStopMovedCluster(t *testing.T) {
 	}
 }
 
+// The members have not restarted since the name was added to their settings.
+func TestCopyOnNameThatCameAndWentStops(t *testing.T) {
+	t.Parallel()
+	runMoving(t, "list", 0, false, func(m *movingCluster) {
+		m.grow(3)
+		m.retire(3)
+		m.startCopy(3, m.backups[0])
+		m.checkOneWriter()
+		m.checkKeptServing(m.members...)
+	})
+}
+
 func TestCopyThatGrewOnRetiredNamesCannotStopMovedCluster(t *testing.T) {
 	t.Parallel()
 	for _, pattern := range []bool{false, true} {

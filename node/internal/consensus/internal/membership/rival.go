@@ -8,7 +8,7 @@ type Neighbour struct {
 	Origin     string   // see datadir.Identity
 	Generation uint64   // see datadir.Identity
 	Listed     []string // names of the initial members in the node's settings
-	Future     []string // names that extend the pattern of Listed
+	Future     []string // names that extend the pattern of Listed, and ours if the node's cluster has removed it
 	Members    []string // names of the members in the node's log; empty while it is loading
 	Addrs      []string // Raft addresses of those members
 	HasLeader  bool

@@ -15,6 +15,7 @@ import (
 // new node does not have one yet.
 type DiscoveryRequest struct {
 	Member string `json:"member,omitempty"` // caller's member ID, used for DiscoveryResponse.TokenHash
+	Name   string `json:"name,omitempty"`   // caller's name, used for DiscoveryResponse.FutureNames
 	// Join is the caller's address as it should appear in the Raft configuration. It is set if the
 	// caller wants to join or to announce new addresses.
 	Join  string `json:"join,omitempty"`
@@ -46,7 +47,9 @@ type DiscoveryResponse struct {
 	LedAt       uint64   `json:"led_at,omitempty"`       // see membership.Neighbour
 	MemberAddrs []string `json:"member_addrs,omitempty"` // Raft addresses of Members
 
-	FutureNames []string `json:"future_names,omitempty"` // names that extend the pattern of Names
+	// FutureNames holds the names that extend the pattern of Names, and the caller's if the cluster has
+	// removed it.
+	FutureNames []string `json:"future_names,omitempty"`
 
 	JoinOnly      bool `json:"join_only,omitempty"` // see membership.Directory
 	InitRequested bool `json:"init,omitempty"`      // see membership.Directory

@@ -78,6 +78,9 @@ func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 	own := j.Identity()
 	resp := j.Describe()
+	if r := j.Reconfigurer(); r != nil && r.Replica.FSM.IsRemoved(req.Name) { // it may have joined after we read our settings
+		resp.FutureNames = append(resp.FutureNames, req.Name)
+	}
 	if resp.IsLeader && req.Join != "" {
 		resp.Refused = j.Reconfigurer().handleJoinRequest(req.Join)
 	}
@@ -270,7 +273,8 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 
 	responses := make(map[string]peer.DiscoveryResponse)
 	addrs := slices.Collect(maps.Keys(names))
-	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{Join: join}, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
+	req := peer.DiscoveryRequest{Name: j.Local.Name, Join: join}
+	j.Port.DiscoverEach(j.Ctx, addrs, req, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
 		if resp.Name != names[addr] {
 			j.Logger.Warn("unexpected node at a peer's address; check the addresses in the settings",
 				zap.String("expected", names[addr]), zap.String("found", resp.Name))
