@@ -100,7 +100,7 @@ var importRules = []importRule{
 	{"launcher/internal/plan", []string{module, "os", "time"},
 		"a plan is a pure function of its input, so that tests can compare whole plans"},
 	{"launcher/internal/process", []string{
-		module + "healthcheck", module + "internal/admin", module + "internal/protocol", module + "internal/http",
+		module + "healthcheck", module + "internal/admin", module + "internal/http",
 		module + "internal/network", module + "internal/security", module + "internal/files", module + "internal/program",
 		module + "launcher/internal/monitor", module + "launcher/internal/report",
 	}, "it manages arbitrary processes"},

@@ -82,3 +82,10 @@ func (a *AccessLog) write(r *Record) {
 		zap.Duration("held", r.Held), zap.Objects("tries", r.Tries), zap.String("note", r.Note),
 		zap.Int("operations", r.Operations))
 }
+
+// WriteFields logs a line with the given fields, unless the log is disabled.
+func (a *AccessLog) WriteFields(fields ...zap.Field) {
+	if a.file.Load() != nil {
+		a.log.Info("", fields...)
+	}
+}

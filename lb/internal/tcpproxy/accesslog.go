@@ -1,4 +1,4 @@
-package traffic
+package tcpproxy
 
 import (
 	"net/netip"
@@ -7,8 +7,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// A Connection describes a client's connection in TCP mode, after it has closed.
-type Connection struct {
+// An AccessLog receives one line for each connection.
+type AccessLog interface {
+	WriteFields(fields ...zap.Field)
+}
+
+// A connRecord describes a client's connection after it has closed.
+type connRecord struct {
 	Client         netip.Addr
 	ToReplica      bool   // it arrived on the replicas' port
 	Backend        string // empty if it never got one
@@ -18,17 +23,13 @@ type Connection struct {
 	Reason         string        // why it was closed
 }
 
-// WriteConnection logs c, unless the log is disabled. Its fields are named like those of a request.
-func (a *AccessLog) WriteConnection(c Connection) {
-	if a.file.Load() == nil {
-		return
-	}
-
+// writeTo logs c. Its fields are named like those of a request.
+func (c connRecord) writeTo(log AccessLog) {
 	port := "primary"
 	if c.ToReplica {
 		port = "replicas"
 	}
-	a.log.Info("",
+	log.WriteFields(
 		zap.Stringer("client", c.Client), zap.String("port", port), zap.String("backend", c.Backend),
 		zap.Int64("bytes", c.Sent), zap.Int64("bytes_received", c.Received),
 		zap.Duration("duration", c.Took), zap.Duration("held", c.Held), zap.String("reason", c.Reason))
