@@ -64,13 +64,17 @@ func TestHealthPortIsReadOnly(t *testing.T) {
 func TestAdminPortRejectsCrossOriginRequests(t *testing.T) {
 	t.Parallel()
 	port := harness.FreePorts(t, 1)[0]
-	startCluster(t, 1, func(cfg *engine.Config) { cfg.AdminListen = port })
+	startCluster(t, 2, func(cfg *engine.Config) { // a single node would refuse to add another
+		if cfg.Name == "n1" {
+			cfg.AdminListen = port
+		}
+	})
 
 	for _, c := range []struct {
 		origin string
 		want   int
 	}{{"http://evil.example", http.StatusForbidden}, {"null", http.StatusForbidden}, {"", http.StatusOK}} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+port+admin.PathMembers+"/n2", nil)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+port+admin.PathMembers+"/n3", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
