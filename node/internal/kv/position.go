@@ -63,12 +63,13 @@ func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 
 // Text encodes p as a token for clients. The result can be used in URLs and JSON without escaping.
 func (p Position) Text(cluster, prefix string) string {
+	round := p.round
 	if p.hasCount {
 		// The count takes the place of the round, whose revision 0.2.0 ignores between rounds.
-		p.round = stamp{p.count + 1, p.base.index}
+		round = stamp{p.count + 1, p.base.index}
 	}
 
-	b := appendUvarints(nil, p.base.rev, p.base.index, p.round.rev, p.round.index, p.newest)
+	b := appendUvarints(nil, p.base.rev, p.base.index, round.rev, round.index, p.newest)
 	if p.next != "" {
 		b = append(b, p.next[len(prefix):]...)
 	}

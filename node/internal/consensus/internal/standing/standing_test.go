@@ -27,7 +27,11 @@ func TestDocumentedTableMatchesCode(t *testing.T) {
 
 	want := make(map[string]string)
 	for _, d := range duties {
-		want[d.name] = strings.ReplaceAll(strings.Trim(fmt.Sprint(d.blockers), "[]"), " ", ", ")
+		var names []string
+		for _, cause := range d.blockers {
+			names = append(names, fmt.Sprint(cause))
+		}
+		want[d.name] = strings.Join(names, ", ")
 	}
 	if diff := cmp.Diff(want, documented); diff != "" {
 		t.Errorf("table in consensus.md (-code +page):\n%s", diff)
