@@ -121,8 +121,8 @@ func Faults() []Fault {
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: restartAll,
 		},
 		{
-			Name: "grow", Description: "members added and removed: 1, 3, 5, 7 and 3 nodes",
-			Limit: Limit{P50: 150 * time.Millisecond}, Options: harness.Options{Nodes: 1},
+			Name: "grow", Description: "members added and removed: 3, 1, 3, 5, 7 and 3 nodes",
+			Limit:  Limit{P50: 150 * time.Millisecond},
 			Inject: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{

@@ -107,18 +107,19 @@ func TestInvalidMembershipChangesAreRejected(t *testing.T) {
 // members.
 func TestMemberListShowsWhichNodesMayJoin(t *testing.T) {
 	t.Parallel()
-	simulate(t, options{nodes: 1}, func(c *cluster) {
+	simulate(t, options{}, func(c *cluster) {
+		leader := c.node(c.leader()).Group
 		want := func(names ...string) {
 			c.t.Helper()
-			if got := c.node(0).Group.Members().MayJoin; !slices.Equal(got, names) {
+			if got := leader.Members().MayJoin; !slices.Equal(got, names) {
 				c.t.Errorf("nodes allowed to join = %q, want %q", got, names)
 			}
 		}
 
-		want("n2")
-		c.must(c.node(0).Group.AddMember(c.changeContext(), "n9"))
-		want("n2", "n9")
-		c.must(c.node(0).Group.RemoveMember(c.changeContext(), "n2"))
+		want("n4")
+		c.must(leader.AddMember(c.changeContext(), "n9"))
+		want("n4", "n9")
+		c.must(leader.RemoveMember(c.changeContext(), "n4"))
 		want("n9")
 	})
 }
