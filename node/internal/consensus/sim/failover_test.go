@@ -40,6 +40,22 @@ func TestWritesResumeQuicklyAfterLeaderCrash(t *testing.T) {
 	}
 }
 
+// Followers connect to a new leader only after a moment, and must notice a crash before that too.
+func TestLeaderThatCrashesAtOnceIsReplacedQuickly(t *testing.T) {
+	t.Parallel()
+	for delay := time.Duration(0); delay <= 20*ms; delay += 5 * ms / 2 {
+		run(t, fmt.Sprint("after=", delay), options{nodes: 5, net: lan}, func(c *cluster) {
+			time.Sleep(time.Second) // wait for the spare connections to open
+			c.kill(c.leader())
+			c.awaitPrecisely(100*ms, "a new leader", func() bool { return c.leader() >= 0 })
+			time.Sleep(delay)
+
+			c.kill(c.leader())
+			c.t.Log("stall:", c.mustWrite(100*ms, "after the second kill"))
+		})
+	}
+}
+
 // During shutdown, the leader spends about ten round trips checking its successor. It should keep
 // accepting writes in the meantime.
 func TestWritesContinueDuringLeaderShutdown(t *testing.T) {
