@@ -83,6 +83,9 @@ func startTakeover(t *testing.T, options ...func(*lb.Config)) *takeover {
 	s.testBalancer = startBalancer(t, cfg)
 	t.Cleanup(s.release)
 	s.waitForView(t, 1, "old")
+
+	// A backend whose very first report claims the lead does not displace a healthy leader.
+	eventually(t, "the follower's first check", func() bool { return strings.Contains(s.Status().Backends[1].Reason, "503") })
 	return s
 }
 
