@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // maxPools limits how many pools the process remembers for future clients.
@@ -29,6 +30,13 @@ type series struct {
 	// These describe the write in flight, if it can be cancelled.
 	cancelled <-chan struct{}
 	writing   []keySpan
+	position  int // in cancellableWrites.series
+}
+
+// cancellableWrites holds the series whose write in flight can be cancelled and has a given indexKey.
+type cancellableWrites struct {
+	series   []*series
+	lastScan uint64 // see seriesPool.scans
 }
 
 // A writeID identifies a write by its place in a series.
@@ -51,11 +59,14 @@ type seriesPool struct {
 	preferred []*series // idle too, but reusing them settles an abandoned write for free
 	unsettled []*series // those with an abandoned write that may still be executed, whether idle or not
 
-	// cancellable holds the series whose write in flight can be cancelled, by indexKey.
-	cancellable map[string][]*series
+	cancellable map[string]cancellableWrites // by indexKey
+
+	// scans numbers the searches for cancelled writes. A call reads it before it waits for mu, since
+	// any later search also serves that call. Thousands of writers to one key thus share a few.
+	scans atomic.Uint64
 }
 
-func newSeriesPool() *seriesPool { return &seriesPool{cancellable: map[string][]*series{}} }
+func newSeriesPool() *seriesPool { return &seriesPool{cancellable: map[string]cancellableWrites{}} }
 
 // poolKey holds the settings that determine which cluster stores a series, and under whose name.
 type poolKey struct {
@@ -91,15 +102,15 @@ func poolFor(urls []string, token string, transport http.RoundTripper) *seriesPo
 // begin takes a series for a new write to keys, which is abandoned once cancelled is closed. It also
 // returns the abandoned writes whose series must be closed first. The caller must call end.
 func (p *seriesPool) begin(keys []keySpan, cancelled <-chan struct{}) (w writeID, pending []writeID) {
+	scans := p.scans.Load()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	pending = p.conflictsLocked(keys)
+	pending = p.conflictsLocked(keys, scans)
 	s := p.takeLocked(pending)
 	s.last += 2 // leave a number free for closing the series after each write
 	if cancelled != nil {
-		s.cancelled, s.writing = cancelled, keys
-		p.cancellable[indexKey(keys)] = append(p.cancellable[indexKey(keys)], s)
+		p.noticeCancellationLocked(s, keys, cancelled)
 	}
 
 	// The write closes its own series by being executed.
@@ -171,13 +182,30 @@ func (p *seriesPool) releaseLocked(s *series) {
 	}
 }
 
+func (p *seriesPool) noticeCancellationLocked(s *series, keys []keySpan, cancelled <-chan struct{}) {
+	key := indexKey(keys)
+	writes := p.cancellable[key]
+	s.cancelled, s.writing, s.position = cancelled, keys, len(writes.series)
+	writes.series = append(writes.series, s)
+	p.cancellable[key] = writes
+}
+
 func (p *seriesPool) ignoreCancellationLocked(s *series) {
 	key := indexKey(s.writing)
-	p.cancellable[key] = slices.DeleteFunc(p.cancellable[key], func(other *series) bool { return other == s })
-	if len(p.cancellable[key]) == 0 {
-		delete(p.cancellable, key)
-	}
 	s.cancelled, s.writing = nil, nil
+
+	writes := p.cancellable[key]
+	last := len(writes.series) - 1
+	if last == 0 {
+		delete(p.cancellable, key)
+		return
+	}
+
+	moved := writes.series[last]
+	moved.position = s.position
+	writes.series[s.position] = moved
+	writes.series = writes.series[:last]
+	p.cancellable[key] = writes
 }
 
 func (p *seriesPool) abandonLocked(w writeID, keys []keySpan) {
@@ -220,23 +248,24 @@ func (p *seriesPool) isSettled(w writeID) bool {
 
 // conflicts returns the newest abandoned write of each series that may still change any of the keys.
 func (p *seriesPool) conflicts(keys []keySpan) []writeID {
+	scans := p.scans.Load()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.conflictsLocked(keys)
+	return p.conflictsLocked(keys, scans)
 }
 
-func (p *seriesPool) conflictsLocked(keys []keySpan) []writeID {
+func (p *seriesPool) conflictsLocked(keys []keySpan, scans uint64) []writeID {
 	if len(keys) == 0 {
 		return nil
 	}
 
 	// A cancelled write's goroutine may not have noticed yet.
 	if key := indexKey(keys); key != "" {
-		p.abandonCancelledLocked(key)
-		p.abandonCancelledLocked("")
+		p.abandonCancelledLocked(key, scans)
+		p.abandonCancelledLocked("", scans)
 	} else {
 		for key := range p.cancellable {
-			p.abandonCancelledLocked(key)
+			p.abandonCancelledLocked(key, scans)
 		}
 	}
 
@@ -249,8 +278,16 @@ func (p *seriesPool) conflictsLocked(keys []keySpan) []writeID {
 	return writes
 }
 
-func (p *seriesPool) abandonCancelledLocked(key string) {
-	for _, s := range p.cancellable[key] {
+// abandonCancelledLocked searches the writes under key, unless a search after the given one has.
+func (p *seriesPool) abandonCancelledLocked(key string, scans uint64) {
+	writes, ok := p.cancellable[key]
+	if !ok || writes.lastScan > scans {
+		return
+	}
+	writes.lastScan = p.scans.Add(1)
+	p.cancellable[key] = writes
+
+	for _, s := range writes.series {
 		select {
 		case <-s.cancelled:
 			p.abandonLocked(writeID{s, s.last}, s.writing)
