@@ -59,16 +59,20 @@ func scanItems(body string, n int) ([]wireItem, bool) {
 	// in Go as in JSON.
 	field := func(prefix string, dst *string) bool {
 		rest, ok := strings.CutPrefix(body, prefix)
-		if !ok {
+		if !ok || !strings.HasPrefix(rest, `"`) {
 			return false
 		}
+		if text, after, ok := strings.Cut(rest[1:], `"`); ok && !strings.Contains(text, `\`) {
+			*dst, body = strings.Clone(text), after // so that one value does not keep the whole response alive
+			return true
+		}
+
 		quoted, err := strconv.QuotedPrefix(rest)
 		if err != nil {
 			return false
 		}
 
-		text, _ := strconv.Unquote(quoted) // already validated
-		*dst = strings.Clone(text)         // so that one value does not keep the whole response alive
+		*dst, _ = strconv.Unquote(quoted) // already validated
 		body = rest[len(quoted):]
 		return true
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"io"
@@ -151,6 +152,9 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	return resp, parseError(resp)
 }
 
+// maxReservedBody limits the memory that a response gets on the strength of its Content-Length.
+const maxReservedBody = 2 << 20
+
 // roundTrip sends a request and reads the whole response, calling progress as the bodies are
 // transferred.
 func (c *Client) roundTrip(ctx context.Context, server string, r request, progress func()) (response, error) {
@@ -182,11 +186,12 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	}
 	defer resp.Body.Close()
 
-	body, err := io.ReadAll(progressReader{resp.Body, progress})
-	if err != nil {
+	var body bytes.Buffer
+	body.Grow(int(min(resp.ContentLength, maxReservedBody)) + bytes.MinRead)
+	if _, err := body.ReadFrom(progressReader{resp.Body, progress}); err != nil {
 		return response{}, err
 	}
-	return response{status: resp.StatusCode, header: resp.Header, etag: resp.Header.Get("Etag"), body: body}, nil
+	return response{status: resp.StatusCode, header: resp.Header, etag: resp.Header.Get("Etag"), body: body.Bytes()}, nil
 }
 
 // progressReader is an io.Reader that calls progress before each read.
