@@ -19,6 +19,9 @@ import (
 // the client needs to create the key.
 const argQueue = "queue"
 
+// deadlineStep is the most that a long poll outlasts its wait; see pollDeadline.
+const deadlineStep = 50 * time.Millisecond
+
 var errTooManyLongPolls = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
@@ -70,7 +73,7 @@ func (a *API) serveLongPoll(
 			options:   opts,
 			token:     r.token,
 			start:     now,
-			deadline:  now.Add(wait),
+			deadline:  pollDeadline(now, wait, waiter != nil),
 			mustHurry: waiter != nil,
 		}
 		if resp, ok := a.pause(x, r, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) }); !ok {
@@ -100,6 +103,19 @@ func (a *API) serveLongPoll(
 		}
 	}
 	return a.Fail(poll.err, false)
+}
+
+// pollDeadline returns when a poll that has seen no change ends. Polls of more than a second end at the
+// next multiple of deadlineStep, so that those of idle watchers share their wakeups and confirmations.
+// One that waits for a lock must not keep its place after its client has given up.
+func pollDeadline(start time.Time, wait time.Duration, forLock bool) time.Time {
+	deadline := start.Add(wait)
+	if wait <= time.Second || forLock {
+		return deadline
+	}
+
+	excess := time.Duration(deadline.UnixNano()) % deadlineStep
+	return deadline.Add((deadlineStep - excess) % deadlineStep)
 }
 
 // pause calls wait and reports whether the handler can carry on. If not, it must return resp, because
