@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/test/harness"
@@ -49,6 +50,37 @@ func BenchmarkWatchers(b *testing.B) {
 				}
 				waitForAll()
 			})
+		})
+	}
+}
+
+// BenchmarkIdleWatchers measures three seconds in which 1,000 watchers have nothing to receive.
+func BenchmarkIdleWatchers(b *testing.B) {
+	c := harness.Start(b, harness.Options{Programs: *programs})
+	db := newClient(b, c)
+	for _, watchers := range []int{0, 1000} {
+		b.Run(fmt.Sprint("watchers=", watchers), func(b *testing.B) {
+			var running, started sync.WaitGroup
+			defer running.Wait()
+			ctx, cancel := context.WithCancel(b.Context())
+			defer cancel()
+
+			started.Add(watchers)
+			for i := range watchers {
+				running.Go(func() {
+					done := sync.OnceFunc(started.Done)
+					for _, err := range db.Watch(ctx, fmt.Sprint("config/", i, "/")) {
+						if err != nil && ctx.Err() == nil {
+							b.Error(err)
+						}
+						done()
+					}
+				})
+				time.Sleep(3 * time.Millisecond) // spread the polls out, so that they cannot share work
+			}
+
+			started.Wait()
+			measure(b, c, func() { time.Sleep(3 * time.Second) })
 		})
 	}
 }
