@@ -19,7 +19,7 @@ import (
 // the client needs to create the key.
 const argQueue = "queue"
 
-// deadlineStep is the most that a long poll outlasts its wait; see pollDeadline.
+// deadlineStep is the most that a long poll ends early; see pollDeadline.
 const deadlineStep = 50 * time.Millisecond
 
 var errTooManyLongPolls = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
@@ -73,7 +73,7 @@ func (a *API) serveLongPoll(
 			options:   opts,
 			token:     r.token,
 			start:     now,
-			deadline:  pollDeadline(now, wait, waiter != nil),
+			deadline:  pollDeadline(now, wait),
 			mustHurry: waiter != nil,
 		}
 		if resp, ok := a.pause(x, r, func(ctx context.Context) { a.awaitReadIndex(ctx, poll) }); !ok {
@@ -105,17 +105,15 @@ func (a *API) serveLongPoll(
 	return a.Fail(poll.err, false)
 }
 
-// pollDeadline returns when a poll that has seen no change ends. Polls of more than a second end at the
-// next multiple of deadlineStep, so that those of idle watchers share their wakeups and confirmations.
-// One that waits for a lock must not keep its place after its client has given up.
-func pollDeadline(start time.Time, wait time.Duration, forLock bool) time.Time {
+// pollDeadline returns when a poll that has seen no change ends. Polls of more than a second end at a
+// multiple of deadlineStep, so that those of idle watchers share their wakeups and confirmations.
+// Rounding up instead could exceed the timeouts that clients and proxies derive from the wait.
+func pollDeadline(start time.Time, wait time.Duration) time.Time {
 	deadline := start.Add(wait)
-	if wait <= time.Second || forLock {
+	if wait <= time.Second {
 		return deadline
 	}
-
-	excess := time.Duration(deadline.UnixNano()) % deadlineStep
-	return deadline.Add((deadlineStep - excess) % deadlineStep)
+	return deadline.Add(-time.Duration(deadline.UnixNano()) % deadlineStep) // Truncate drops the monotonic clock
 }
 
 // pause calls wait and reports whether the handler can carry on. If not, it must return resp, because
