@@ -11,10 +11,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-func TestMain(m *testing.M) {
-	defer harness.Cleanup()
-	m.Run()
-}
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
 // A refused or accepted connection would tell the followers more than a dead host does.
 func TestDeadHostAnswersNoSYN(t *testing.T) {
