@@ -90,7 +90,9 @@ func TestPausedNodeGoesStraightBackToFollower(t *testing.T) {
 func TestPageInvitesOnlyHarmlessKill(t *testing.T) {
 	t.Parallel()
 	const invitation = "Kill the leader"
-	b, _ := openCluster(t)
+
+	// If a stall outlasted the leader's lease, the page would show that instead of the invitation.
+	b, _ := openCluster(t, "--node-arg=--heartbeat-timeout=5s")
 	b.waitForText("#failover-text", invitation)
 
 	b.press("Kill " + followerOf(b.waitForNewLeader("none")))
