@@ -65,6 +65,9 @@ linters:
       # Files that must be durable are synced before they are closed, and Sync reports write errors.
       - linters: [errcheck]
         text: \.Close` is not checked
+      # A bare receive only waits, and staticcheck rejects assigning it to _.
+      - linters: [errcheck]
+        source: ^\s*<-
       # Deferred cleanup is best effort.
       - linters: [errcheck]
         source: (defer|Cleanup\(func\(\) \{) (os\.Remove(All)?|[\w.]+\.(Kill|Release)|unlock)\(

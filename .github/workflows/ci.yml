@@ -18,7 +18,17 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       # Root is needed to install optional dependencies and to test with network namespaces and full disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
 
@@ -31,7 +41,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - run: sudo --preserve-env env "PATH=$PATH" .ci/install
       - run: sudo --preserve-env env "PATH=$PATH" make race-short
 
@@ -44,7 +57,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: make help build
       - name: Follow the README's walk-through
         run: go test -v -run='^TestREADME$' ./test/e2e

@@ -17,7 +17,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true # the runner's preinstalled Go may lack security fixes
           cache: false
       - name: Check that the tag matches the version

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // A series is one scraped sample, including the target labels configured in deploy/prometheus.yml.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // The OS packages must include the licence of every linked library.

@@ -6,11 +6,11 @@
 # testdata/requirements.txt.
 set -euo pipefail
 
-openapi_generator=7.27.0
-dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.6.1
+openapi_generator=7.29.0
+dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
 oapi_codegen=v2.9.0
-oapi_runtime=v1.10.1
-typescript=5.9.3
+oapi_runtime=v1.11.1
+typescript=7.1.2
 
 here=$(cd "$(dirname "$0")" && pwd)
 spec=$here/../../docs/reference/openapi.yaml

@@ -17,7 +17,7 @@ leader dies, and do not need their own retry logic. When the client's timeout ex
 Unavailable, or its subclass OutcomeUnknown if a write may have been executed. Calls that block by design
 keep retrying through outages, and log a warning to the "dengine" logger if an outage persists.
 
-The package requires Python 3.9 or later and depends only on the standard library. For asyncio, use
+The package requires Python 3.15 or later and depends only on the standard library. For asyncio, use
 dengine.aio.Client. See the README for notes on threads and forking.
 """
 

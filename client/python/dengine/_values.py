@@ -183,7 +183,7 @@ def parse_results(text: bytes, writes: Sequence[Mapping[str, Any]]) -> list[dict
     if not isinstance(results, list) or len(results) != len(writes):
         raise ValueError("wrong number of results")
 
-    for write, result in zip(writes, results):
+    for write, result in zip(writes, results, strict=True):
         required = {name for op in write for name in _RESULT_FIELDS.get(op, ())}
         if not isinstance(result, dict) or not required <= result.keys():
             raise ValueError("incomplete result")

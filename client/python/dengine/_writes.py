@@ -80,7 +80,7 @@ def _close_together(cluster: Cluster, writes: Sequence[Write], key: bytes, limit
     body = {"writes": [{"idempotency_key": write.new_key(closing=True), **_no_change(key)} for write in writes]}
     with contextlib.suppress(Error):
         results = cluster.send_json("/kv/batch", "results", limits, body)["results"]
-        for write, result in zip(writes, results):
+        for write, result in zip(writes, results, strict=False):
             if result.get("status") in (200, 422):
                 cluster.series.settle(write)
 
