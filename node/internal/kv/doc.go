@@ -13,5 +13,7 @@
 // Keys are stored in our own copy-on-write B+ tree, so writing a snapshot never delays a write.
 // With a million keys, the overhead is 49 to 58 bytes per key ("go test -bench Scale
 // ./node/internal/kv"). A key's deadline is stored beside its record, so touch does not copy the
-// value. Sessions, idempotency keys and plans use tidwall/btree.
+// value. tidwall/btree v1.8.2 does not free the old values of overwritten keys, because the halves
+// of a split page share an array (TestOldValuesAreFreed). We use it only for sessions, idempotency
+// keys and plans.
 package kv

@@ -3,7 +3,7 @@ package kv
 import (
 	"strings"
 
-	"github.com/tidwall/btree/v2"
+	"github.com/tidwall/btree"
 )
 
 // A plan works out the effect of a transaction's changes without making them. Its cost depends only
@@ -45,7 +45,7 @@ func (p *plan) add(c *Change, rev, now uint64) (number int64, ok bool) {
 		return removed.keys, true
 	}
 
-	overlay, wasWritten := p.written.Lookup(key)
+	overlay, wasWritten := p.written.Get(key)
 	if !wasWritten && !p.isDeleted(key) {
 		overlay.old = p.base.lookup(key)
 		overlay.next = overlay.old
@@ -64,11 +64,12 @@ func (p *plan) add(c *Change, rev, now uint64) (number int64, ok bool) {
 
 // isDeleted reports whether key is under a deleted prefix. These are never nested, so only the
 // closest one can match.
-func (p *plan) isDeleted(key string) bool {
-	for prefix := range p.deleted.Descend(key) {
-		return strings.HasPrefix(key, prefix)
-	}
-	return false
+func (p *plan) isDeleted(key string) (deleted bool) {
+	p.deleted.Descend(key, func(prefix string, _ usage) bool {
+		deleted = strings.HasPrefix(key, prefix)
+		return false
+	})
+	return deleted
 }
 
 // deletePrefix removes the keys under prefix from the planned state and returns their usage.
@@ -91,13 +92,14 @@ func (p *plan) deletePrefix(prefix string) (removed usage) {
 // takePrefix removes the entries under prefix from m and returns their values.
 func takePrefix[V any](m *btree.Map[string, V], prefix string) (values []V) {
 	var keys []string
-	for key, value := range m.Ascend(prefix) {
+	m.Ascend(prefix, func(key string, value V) bool {
 		if !strings.HasPrefix(key, prefix) {
-			break
+			return false
 		}
 		keys = append(keys, key)
 		values = append(values, value)
-	}
+		return true
+	})
 
 	for _, key := range keys {
 		m.Delete(key)
