@@ -6,7 +6,7 @@
 # testdata/requirements.txt.
 set -euo pipefail
 
-openapi_generator=7.29.0
+openapi_generator=7.27.0
 dependency_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
 oapi_codegen=v2.9.0
 oapi_runtime=v1.11.1
