@@ -1,13 +1,16 @@
 """Tests the client under gevent or eventlet. Run by worksWithGreenThreads in scenarios_test.go."""
 
+import contextlib
 import faulthandler
+import io
 import signal
 import sys
 
 library, url, prefix = sys.argv[1:]
 if library == "eventlet":
     import eventlet
-    eventlet.monkey_patch()
+    with contextlib.redirect_stderr(io.StringIO()):  # on Python 3.15, it warns even in an empty program
+        eventlet.monkey_patch()
 
 import dengine
 
