@@ -294,6 +294,11 @@ func runCopy(c *Cluster, r *Random) (string, func()) {
 func relocate(c *Cluster, r *Random) (string, func()) {
 	p := c.Nodes[r.IntN(len(c.Nodes))]
 	move := func(to harness.Addresses, reroute func()) {
+		// Only a leader can record the new address, so a move must wait while a lost disk leaves no vote
+		// to spare. withSafeDataLoss, in turn, waits until the address has been recorded.
+		c.dirMu.Lock()
+		defer c.dirMu.Unlock()
+
 		bringUp := c.keepDown(p)
 		reroute()
 		p.Configure(p.Name, c.addressesWith(p, to)...)
