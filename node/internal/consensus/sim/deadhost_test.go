@@ -139,6 +139,30 @@ func TestWinnerLearnsOfOldLeaseFromItsVoters(t *testing.T) {
 	})
 }
 
+// A firewall makes the winner and one other voter believe that the leader has exited. The rest of the
+// majority knows no better than that its host is silent, so their leases still count.
+func TestWinnerThatSawCrashHonoursOtherVotersLeases(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{nodes: 5, net: lan}, func(c *cluster) {
+		time.Sleep(time.Second)
+		defer c.forbidTwoPrimaries()()
+
+		old, f := c.leader(), c.rankedFollowers()
+		for _, i := range f[:2] {
+			c.refuse(i, old)
+			c.refuse(old, i)
+			c.resetFrom(i, old)
+			c.resetFrom(old, i)
+		}
+		time.Sleep(2 * leaderTimeout) // the leases that those two granted have really ended
+		c.partition(old, f[2:]...)
+
+		c.awaitPrecisely(2*leaderTimeout, "the election", func() bool { return c.leader() != old })
+		c.checkStillPrimary(old)
+		c.awaitPrimaryOtherThan(leaderTimeout, old)
+	})
+}
+
 // Only a majority's leases matter, so one follower with a long timeout doesn't delay the next primary.
 func TestLongLeaseOfMinorityDoesNotDelayNextPrimary(t *testing.T) {
 	t.Parallel()

@@ -16,8 +16,9 @@ import (
 // majority overlaps the one behind any earlier lease, however many elections and transfers lie in
 // between, since no leader changes the voters while it waits.
 //
-// Nobody waits for a leader that is known to have given up its lease, by exiting, transferring
-// leadership or answering the winner's vote request.
+// Nobody waits for a leader that has given up its lease by transferring leadership or answering the
+// winner's vote request. A voter that saw the leader exit drops only the lease that it granted
+// itself, because a firewall in front of a minority can look the same.
 
 // An Announcement sums up the leader timeouts that this node has received. It is zero if there
 // have been none.
@@ -51,6 +52,7 @@ type grantedLeases struct {
 
 	released      leadership // see Transport.ReleaseLease
 	releasedUntil time.Time
+	transferred   leadership // released by the leader itself, and so for all voters
 }
 
 // record notes a message from a leader. No deadline moves backwards, because heartbeats can overtake
@@ -90,10 +92,16 @@ func (g *grantedLeases) holderEnd() time.Time {
 	return g.end
 }
 
-func (g *grantedLeases) isReleased(l leadership) bool {
+func (g *grantedLeases) recordTransfer(l leadership) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.isReleasedLocked(l)
+	g.transferred = l
+}
+
+func (g *grantedLeases) isTransferred(l leadership) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return l == g.transferred && g.isReleasedLocked(l)
 }
 
 func (g *grantedLeases) isReleasedLocked(l leadership) bool {
@@ -164,7 +172,7 @@ type voterLeases struct {
 // recordLeases notes the report of a voter that has reached term, which may be this node. raft must
 // not count the vote before that.
 func (t *Transport) recordLeases(voter raft.ServerID, term uint64, report leaseReport) {
-	if t.granted.isReleased(leadership{report.Leader, report.Term}) {
+	if t.granted.isTransferred(leadership{report.Leader, report.Term}) {
 		report.Left = 0
 	}
 	after := func(left time.Duration) time.Time { return clock.Now().Add(min(left, t.cfg.HeartbeatTimeout)) }

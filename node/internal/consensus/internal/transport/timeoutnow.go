@@ -114,6 +114,7 @@ func (t *Transport) acceptTransfer(req *raft.TimeoutNowRequest) error {
 			return false
 		}
 		t.ReleaseLease(state.leader, state.term)
+		t.granted.recordTransfer(leadership{state.leader, state.term})
 		return true
 	}
 	if !t.CallElection(acceptTransferTimeout, valid) {
