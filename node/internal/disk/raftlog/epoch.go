@@ -55,18 +55,36 @@ func (l *Log) loadEpoch() error {
 		if !bytes.Equal(b, l.epoch.encode()) {
 			return datadir.Damaged(l.dir.Path, l.Path, fmt.Errorf("the journal's epoch: %w", errChecksum))
 		}
+		l.hasRecords = l.epoch != noEpoch
 		return nil
 	})
 }
 
-// setEpoch replaces the epoch with e, which cancels the journal's records, so they must have been
-// checkpointed. The caller must hold appendMu and boltMu.
+// setEpoch replaces the epoch with e, which discards the journal's entries. The caller must hold
+// appendMu and boltMu.
 func (l *Log) setEpoch(e epoch) error {
 	if err := l.update(func() error { return l.bolt.Set([]byte(keyEpoch), e.encode()) }); err != nil {
 		return err
 	}
-	l.epoch = e
+
+	l.epoch, l.hasRecords = e, false
+	logs, end := l.tail.peek()
+	l.tail.drop(len(logs), end)
 	return nil
+}
+
+// endEpoch discards the journal's entries, and makes the next record start a new epoch. The caller
+// must hold appendMu.
+//
+// No epoch may span a truncation. Its earlier records would bring the deleted entries back, and its
+// later ones would continue an older copy of raft-boltdb that still has them. An epoch without
+// records, as after a start, can stay on disk until the next one replaces it.
+func (l *Log) endEpoch() error {
+	if !l.hasRecords {
+		l.epoch = noEpoch
+		return nil
+	}
+	return l.transact(opEpoch, func() error { return l.setEpoch(noEpoch) })
 }
 
 // replayJournal loads the entries that only the journal holds into memory. It writes nothing.

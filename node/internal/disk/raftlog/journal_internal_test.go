@@ -202,3 +202,45 @@ func TestLateCompactionSparesEntryThatJournalContinues(t *testing.T) {
 		t.Errorf("log after a restart (-want +got):\n%s", diff)
 	}
 }
+
+// On a slow disk, each of these fsyncs delays the first write after a follower has installed a snapshot.
+func TestTruncationSkipsNeedlessWrites(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name      string
+		journaled []*raft.Log
+		from      uint64
+		want      []string
+	}{
+		{"after a start", nil, 3, []string{opEnd, opDelete}},
+		{"of the whole journal", entries(4, 5), 3, []string{opEnd, opEpoch, opDelete}},
+		{"within the journal", entries(4, 5), 5, []string{opCheckpoint, opEnd, opEpoch, opDelete}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			dir := openDir(t)
+			var ops []string
+			log, err := Open(dir, Options{Run: func(w Write, do func() error) error {
+				if !w.Background {
+					ops = append(ops, w.Op)
+				}
+				return run(w, do)
+			}})
+			must(t, err)
+			must(t, log.StoreLogs(entries(1, 3)))
+			must(t, log.StartJournal(0))
+			must(t, log.StoreLogs(tt.journaled))
+
+			ops = nil
+			must(t, log.DeleteRange(tt.from, 5))
+			if diff := cmp.Diff(tt.want, ops); diff != "" {
+				t.Errorf("writes (-want +got):\n%s", diff)
+			}
+
+			must(t, log.Close())
+			if diff := cmp.Diff(entries(1, tt.from-1), readAll(t, openLog(t, dir))); diff != "" {
+				t.Errorf("log after a restart (-want +got):\n%s", diff)
+			}
+		})
+	}
+}

@@ -90,14 +90,14 @@ func (m *model) open() {
 
 // run is a Runner that copies the files in the middle of a truncation.
 func (m *model) run(w Write, do func() error) error {
-	if w.Op == opEnd && !w.Background {
+	if (w.Op == opEnd || w.Op == opDelete) && !w.Background {
 		m.copyFiles()
 	}
 	return run(w, do)
 }
 
 func (m *model) copyFiles() {
-	m.copies = append(m.copies[max(0, len(m.copies)-2):], m.readFiles())
+	m.copies = append(m.copies[max(0, len(m.copies)-3):], m.readFiles())
 }
 
 // readFiles returns the files as a crash would leave them.
@@ -182,7 +182,7 @@ func (m *model) conflict() {
 	for range 8 {
 		m.store(100)
 	}
-	for _, old := range m.copies[len(m.copies)-2:] { // from before and during the truncation
+	for _, old := range m.copies[len(m.copies)-3:] { // from before and during the truncation
 		m.checkReverted(old, fileName)
 	}
 }

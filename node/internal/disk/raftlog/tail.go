@@ -137,6 +137,7 @@ func (l *Log) writeRecord(logs []*raft.Log) error {
 	size := int64(len(l.record))
 	position, _ := l.tail.place(size)
 
+	l.hasRecords = true
 	if _, err := l.journal.WriteAt(l.record, position%journalBytes); err != nil {
 		return err
 	}
