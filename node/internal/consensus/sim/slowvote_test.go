@@ -2,6 +2,8 @@ package sim
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -32,6 +34,32 @@ func TestNeedlessVoteDoesNotDelayCrashDetection(t *testing.T) {
 
 			c.kill(winner) // the next election needs all three remaining voters
 			c.mustWrite(failoverLimit, "after the second crash")
+		})
+	}
+}
+
+// After a partition, the vote request may take the only connection there is, so that the voter responds
+// to polls on newer ones. That looks like a firewall's doing, but must not cost the election.
+func TestSlowVoteOnOldestConnectionIsAwaited(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(24) { // the order of the connections is random
+		run(t, fmt.Sprint("seed=", seed), options{seed: seed, net: lan}, func(c *cluster) {
+			leader, slow := c.leader(), c.followers()[0]
+			c.partition(slow, c.initialMembers()...)
+			c.kill(slow)
+			c.mustWrite(failoverLimit, "without the slow node")
+			c.setConditions(conditions{roundTrip: 300 * ms})
+			c.setDiskLatency(1700*ms, slow)
+			c.start(slow)
+			c.kill(leader)
+			time.Sleep(c.randDuration(3*time.Second, 6*time.Second))
+
+			before := strings.Count(c.logs.String(), "election called")
+			c.heal()
+			c.mustWrite(slowLimit, "after the partition")
+			if n := strings.Count(c.logs.String(), "election called") - before; n != 1 {
+				c.t.Errorf("%d elections were called, want 1", n)
+			}
 		})
 	}
 }

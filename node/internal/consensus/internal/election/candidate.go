@@ -21,7 +21,7 @@ import (
 // majority. A vote that is merely slow still counts, and is ruled out only in these cases:
 //
 //   - The voter refused it, or the request failed, which takes R if the voter is silent and 5R
-//     otherwise.
+//     otherwise. If the voter still responds to polls, the request is sent once more.
 //   - Polls of the voter have kept failing for R, so its disk is stalled.
 //   - The voter responds to a poll sent H after the request, is not writing and has not received
 //     the request, so a firewall dropped it.

@@ -23,7 +23,14 @@ func (t *Transport) RequestVote(
 
 	t.tally.recordRequest(id, args.Term)
 	t.recordLeases(t.cfg.Self, args.Term, t.granted.report())
-	err := retryStaleConn(func() error { return t.Network.RequestVote(id, addr, args, resp) })
+	send := func() error { return t.Network.RequestVote(id, addr, args, resp) }
+	err := retryStaleConn(send)
+
+	// The port gives up on a connection if the peer only responds on newer ones, as it may after a
+	// partition. Such a voter is probably still storing its vote, and a new election would waste that work.
+	if err != nil && t.tally.isResponding(id, args.Term, 2*t.cfg.HeartbeatTimeout) {
+		err = retryStaleConn(send)
+	}
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 
 	if err == nil && resp.Term == args.Term {
@@ -45,6 +52,7 @@ type voteTally struct {
 	term        uint64
 	pending     map[raft.ServerID]bool      // outstanding requests; the value is whether the voter can vote
 	unableSince map[raft.ServerID]time.Time // see SetCanVote
+	ableAt      map[raft.ServerID]time.Time // when a poll last showed that the voter can vote
 	absent      []raft.ServerID             // see CallElection
 	lost        int                         // number of requests that failed or were denied
 	requestedAt time.Time                   // when the last vote request was sent
@@ -70,6 +78,7 @@ func (vt *voteTally) recordRequest(voter raft.ServerID, term uint64) {
 		vt.term = term
 		vt.pending = make(map[raft.ServerID]bool)
 		vt.unableSince = make(map[raft.ServerID]time.Time)
+		vt.ableAt = make(map[raft.ServerID]time.Time)
 		vt.lost = 0
 	}
 	if term == vt.term {
@@ -77,6 +86,13 @@ func (vt *voteTally) recordRequest(voter raft.ServerID, term uint64) {
 		vt.requestedAt = clock.Now()
 		vt.changedAt = vt.requestedAt
 	}
+}
+
+// isResponding reports whether a poll in the last maxAge has shown that voter can vote in term.
+func (vt *voteTally) isResponding(voter raft.ServerID, term uint64, maxAge time.Duration) bool {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	return term == vt.term && clock.Now().Sub(vt.ableAt[voter]) < maxAge
 }
 
 func (vt *voteTally) recordResult(voter raft.ServerID, term uint64, granted bool) {
@@ -132,6 +148,7 @@ func (t *Transport) SetCanVote(voter raft.ServerID, canVote bool, grace time.Dur
 
 	if canVote {
 		delete(vt.unableSince, voter)
+		vt.ableAt[voter] = clock.Now()
 	} else if vt.unableSince[voter].IsZero() {
 		vt.unableSince[voter] = clock.Now()
 	}
