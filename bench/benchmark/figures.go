@@ -38,18 +38,12 @@ func (s *Sheet) Median(f Figure, unit string) string {
 		format = "%.2f"
 	case unit == "/s":
 		format, unit = "%.0f", ""
-	case unit == "ms" && cmp.Or(f.Median, f.Lowest) >= 1000:
+	case unit == "ms" && f.Median >= 1000:
 		f.Median, f.Lowest, f.Highest, unit = f.Median/1000, f.Lowest/1000, f.Highest/1000, "s"
 	}
 
 	text := strings.TrimSpace(fmt.Sprintf(format+" %s", f.Median, unit))
-	switch {
-	case s.HideRanges || f.Lowest == f.Highest:
-	case f.Median == 0 && f.Lowest > 0: // a Series.Summary can lack the median, or the lowest value
-		text = fmt.Sprintf(format+"–"+format+" %s", f.Lowest, f.Highest, unit)
-	case f.Lowest == 0:
-		text += fmt.Sprintf(" (up to "+format+")", f.Highest)
-	default:
+	if !s.HideRanges && f.Lowest != f.Highest {
 		text += fmt.Sprintf(" ("+format+"–"+format+")", f.Lowest, f.Highest)
 	}
 	return text + s.cite(f)

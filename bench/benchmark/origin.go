@@ -18,7 +18,7 @@ import (
 type Origin struct {
 	// Code is a digest of the files that can affect a measurement. It identifies a revision better than
 	// a commit does, because it survives a rebase and a commit of docs, tests or results.
-	Code   string `json:"code,omitempty"`
+	Code   string `json:"code"`
 	Commit string `json:"commit"` // the last commit that changed those files, with "-dirty" if they have changed since
 	CPU    string `json:"cpu"`
 	Cores  int    `json:"cores"`

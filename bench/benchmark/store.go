@@ -31,20 +31,17 @@ type Revision struct {
 type Series struct {
 	Key
 	Count  int                  `json:"count"`
-	Values map[Metric][]float64 `json:"values,omitempty"`
-
-	// Summary takes the place of Values for results whose individual rounds were not kept.
-	Summary map[Metric]Figure `json:"summary,omitempty"`
+	Values map[Metric][]float64 `json:"values"`
 }
 
 // A Figure summarises one metric of a Series. Count is zero if it has not been measured.
 type Figure struct {
-	Median  float64 `json:"median"`
-	Lowest  float64 `json:"lowest"`
-	Highest float64 `json:"highest"`
-	Mean    float64 `json:"mean"`
-	Count   int     `json:"-"`
-	Origin  Origin  `json:"-"`
+	Median  float64
+	Lowest  float64
+	Highest float64
+	Mean    float64
+	Count   int
+	Origin  Origin
 }
 
 // Read returns the named benchmark's results from dir. They are empty if it has never been run.
@@ -85,18 +82,17 @@ func (r Results) Figure(k Key, m Metric) Figure {
 			continue
 		}
 
-		f, ok := s.Summary[m]
-		if v := slices.Sorted(slices.Values(s.Values[m])); len(v) > 0 {
-			n := len(v)
-			f = Figure{Median: (v[(n-1)/2] + v[n/2]) / 2, Lowest: v[0], Highest: v[n-1]}
-			for _, value := range v {
-				f.Mean += value
-			}
-			f.Mean /= float64(n)
-		} else if !ok {
+		v := slices.Sorted(slices.Values(s.Values[m]))
+		n := len(v)
+		if n == 0 {
 			return Figure{}
 		}
-		f.Count, f.Origin = s.Count, rev.Origin
+
+		f := Figure{Median: (v[(n-1)/2] + v[n/2]) / 2, Lowest: v[0], Highest: v[n-1], Count: s.Count, Origin: rev.Origin}
+		for _, value := range v {
+			f.Mean += value
+		}
+		f.Mean /= float64(n)
 		return f
 	}
 	return Figure{}
