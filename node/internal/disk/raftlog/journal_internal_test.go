@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/google/go-cmp/cmp"
@@ -242,5 +243,40 @@ func TestTruncationSkipsNeedlessWrites(t *testing.T) {
 				t.Errorf("log after a restart (-want +got):\n%s", diff)
 			}
 		})
+	}
+}
+
+// A compaction of the whole log looks like a truncation, until the append that it waits for has finished.
+func TestDeletionSparesEntriesAppendedMeanwhile(t *testing.T) {
+	t.Parallel()
+	dir := openDir(t)
+	synctest.Test(t, func(t *testing.T) {
+		var log *Log
+		deleted := make(chan error, 1)
+		beforeAppend := func() {}
+		log, err := Open(dir, Options{Run: func(w Write, do func() error) error {
+			if w.Op == opAppend {
+				beforeAppend()
+			}
+			return run(w, do)
+		}})
+		must(t, err)
+		must(t, log.StartJournal(0))
+		must(t, log.StoreLogs(entries(1, 3)))
+
+		beforeAppend = func() {
+			go func() { deleted <- log.DeleteRange(1, 3) }()
+			synctest.Wait()
+		}
+		must(t, log.StoreLogs(entries(4, 6)))
+		must(t, <-deleted)
+		if got := log.end.last.index; got != 6 {
+			t.Errorf("the end marker is at entry %d, want 6", got)
+		}
+		must(t, log.Close())
+	})
+
+	if diff := cmp.Diff(entries(4, 6), readAll(t, openLog(t, dir))); diff != "" {
+		t.Errorf("log after a restart (-want +got):\n%s", diff)
 	}
 }
