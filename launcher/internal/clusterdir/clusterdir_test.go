@@ -54,6 +54,25 @@ func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 
 // A killed launcher leaves its temporary directory behind. If the user resumes that cluster with
 // --data-dir, later launchers must not clean it up.
+// The control socket answers status requests until after the directory has been closed. This test is
+// mainly for the race detector.
+func TestPathCanBeReadWhileDirectoryCloses(t *testing.T) {
+	t.Parallel()
+	dir, err := Open(t.TempDir(), "", zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	path := make(chan string)
+	go func() { path <- dir.CurrentPath() }()
+	if err := dir.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-path; got != dir.Path {
+		t.Errorf("CurrentPath = %q, want %q", got, dir.Path)
+	}
+}
+
 func TestReusedTemporaryDirectoryIsKept(t *testing.T) {
 	t.Parallel()
 	parent := t.TempDir()
