@@ -21,6 +21,10 @@ func (letters) Read(p []byte) (int, error) {
 }
 
 func TestEndlessInputIsRefused(t *testing.T) {
+	if harness.Race {
+		t.Skip("after each read from the pipe, encoding/json copies its buffer onto itself, which only the race detector pays for")
+	}
+
 	unused := harness.FreePorts(t, 1)[0]
 	for args, want := range map[string]string{
 		"kv put a":                    "limit of 32 MiB",
