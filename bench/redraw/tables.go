@@ -40,7 +40,7 @@ func pages(read reader) map[string]string {
 	}
 
 	out := map[string]string{
-		"failover.md":           page("make failover FAULT=all FRONT=all", allFaultsTable(read("failover"))),
+		"failover.md":           page("make failover", allFaultsTable(read("failover"))),
 		"hostile.md":            page("make hostile", read("hostile").AttackTable()),
 		"systems.md":            page("make systems", systemsTables(read("systems"))),
 		"slow-fsync/clients.md": page("bench/slow-fsync.sh 5", read("slow-fsync/clients").LoadTables()),
