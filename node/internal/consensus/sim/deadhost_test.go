@@ -124,18 +124,26 @@ func TestOldLeaseSurvivesSecondChangeOfLeader(t *testing.T) {
 func TestWinnerLearnsOfOldLeaseFromItsVoters(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{nodes: 5, net: lan}, func(c *cluster) {
+		// The winner's next poll and its wait for the silent voters can take 140 ms, which is more
+		// than the shortest lease has left once the probes have failed. So lengthen the lease to 500
+		// to 750 ms, in two steps, since the longer pause alone would cause an election.
 		time.Sleep(time.Second)
+		for _, pause := range []time.Duration{175 * ms, 250 * ms} {
+			c.pause(c.leader(), pause)
+			time.Sleep(2 * time.Second)
+		}
 		defer c.forbidTwoPrimaries()()
 
 		old, f := c.leader(), c.rankedFollowers()
+		lease := c.currentLeaderTimeout(old)
 		c.partition(old, f[0], f[1])
 		c.partition(f[3], f[0], f[1], f[2])
-		time.Sleep(2 * leaderTimeout)
+		time.Sleep(2 * lease)
 		c.partition(old, f[2])
 
-		c.awaitPrecisely(2*leaderTimeout, "the election", func() bool { return c.leader() != old })
+		c.awaitPrecisely(lease, "the election", func() bool { return c.leader() != old })
 		c.checkStillPrimary(old)
-		c.awaitPrimaryOtherThan(leaderTimeout, old)
+		c.awaitPrimaryOtherThan(lease, old)
 	})
 }
 
