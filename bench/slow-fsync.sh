@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares the Go clients' puts with a delay added to each fsync of dengine's and etcd's logs.
-# With a delay of 5 ms, it adds its rounds to the slow-fsync directory of bench/results.
+# With a delay of 5 ms, it adds its rounds to the slow-fsync directory of bench/results, unless STORE=0.
 #
 #   bench/slow-fsync.sh MILLISECONDS [flags for bench/compare, such as --runs 3]
 #
@@ -35,6 +35,6 @@ GOFLAGS="$(go env GOFLAGS) -overlay=$dir/overlay.json"
 export GOFLAGS
 go -C bench/compare build -o "$dir/compare" .
 results=
-[[ $delay != 5 ]] || results=bench/results/slow-fsync
+[[ $delay != 5 || ${STORE-} == 0 ]] || results=bench/results/slow-fsync
 "$dir/compare" --only client-put --out "$results" "$@"
 "$dir/redraw"

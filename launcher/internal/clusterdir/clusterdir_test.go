@@ -52,8 +52,6 @@ func TestMovingDirectoryAsidePreservesItsData(t *testing.T) {
 	}
 }
 
-// A killed launcher leaves its temporary directory behind. If the user resumes that cluster with
-// --data-dir, later launchers must not clean it up.
 // The control socket answers status requests until after the directory has been closed. This test is
 // mainly for the race detector.
 func TestPathCanBeReadWhileDirectoryCloses(t *testing.T) {
@@ -73,6 +71,8 @@ func TestPathCanBeReadWhileDirectoryCloses(t *testing.T) {
 	}
 }
 
+// A killed launcher leaves its temporary directory behind. If the user resumes that cluster with
+// --data-dir, later launchers must not clean it up.
 func TestReusedTemporaryDirectoryIsKept(t *testing.T) {
 	t.Parallel()
 	parent := t.TempDir()
