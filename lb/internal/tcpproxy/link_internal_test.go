@@ -40,6 +40,23 @@ func TestTCPProxyHoldsDataWhileBackendMayBeCrashing(t *testing.T) {
 	}
 }
 
+// Extra checks of a server that is merely full could mark it down, and move clients to a former primary.
+func TestOnlyTerminatedPostgresSessionTriggersCheck(t *testing.T) {
+	for name, change := range map[string]func(*link){
+		"terminated":     func(*link) {},
+		"refused login":  func(l *link) { l.start = time.Now().Add(time.Hour) }, // young on any machine
+		"other protocol": func(l *link) { l.isPostgres = false },
+		"asked to quit":  func(l *link) { l.closedAfterResponse = false },
+		"client left":    func(l *link) { l.reason = ByClient },
+	} {
+		l := &link{isPostgres: true, reason: ByBackend, closedAfterResponse: true, start: time.Now().Add(-time.Second / 2)}
+		change(l)
+		if got, want := l.wasTerminated(), name == "terminated"; got != want {
+			t.Errorf("%s: wasTerminated = %v, want %v", name, got, want)
+		}
+	}
+}
+
 // tcpPair returns both ends of a TCP connection.
 func tcpPair(t *testing.T) (a, b *net.TCPConn) {
 	t.Helper()
