@@ -953,8 +953,9 @@ components:
           type: string
         touch_base64: {$ref: "#/components/schemas/Base64"}
         delete_prefix:
-          description: Deletes all keys with this prefix, or fails if there are more than 10,000. An empty prefix matches every key.
+          description: Deletes all keys with this prefix, or fails if there are more than 10,000. To delete every key, send an empty `delete_prefix_base64`.
           type: string
+          minLength: 1
         delete_prefix_base64: {$ref: "#/components/schemas/Base64"}
         value: {type: string}
         value_base64: {$ref: "#/components/schemas/Base64"}

@@ -49,7 +49,7 @@ func TestTrafficMatchesDescription(t *testing.T) {
 	})
 	c := newChecker(t, "")
 	for _, c.addr = range []string{cluster.Nodes[0].HTTP, cluster.Frontend} {
-		c.valid(200, req("POST /kv/txn", `{"then":[{"delete_prefix":""}]}`))
+		c.valid(200, req("POST /kv/txn", `{"then":[{"delete_prefix_base64":""}]}`))
 		checkWrites(c)
 		checkTransactions(c)
 		checkBatches(c)

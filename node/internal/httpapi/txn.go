@@ -123,6 +123,10 @@ var changeFields = []string{
 var errMalformedChange = badInput("then",
 	`each element must be one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
 
+// errEmptyPrefix protects scripts with an unset variable.
+var errEmptyPrefix = badInput("delete_prefix",
+	`the prefix is empty, which matches every key; send "delete_prefix_base64":"" if you mean to delete them all`)
+
 func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Change
 	var schemas []changeSchema
@@ -132,6 +136,9 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 		if schema, ok := changeSchemas[baseName]; ok {
 			schemas = append(schemas, schema)
 			c.Key, err = o.Value(name)
+			if err == nil && name == "delete_prefix" && len(c.Key) == 0 {
+				return errEmptyPrefix
+			}
 			return err
 		}
 

@@ -119,3 +119,19 @@ func TestErrorsSuggestAFix(t *testing.T) {
 		}
 	}
 }
+
+// An empty prefix usually comes from an unset variable.
+func TestEmptyPrefixDeletesEveryKeyOnlyInBase64(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t)
+	c.Write("a", "1")
+
+	resp := c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":""}]}`)
+	wantError(t, "transaction", resp, 400, "bad_request")
+	wantBodyContains(t, "transaction", resp, "delete_prefix_base64")
+	resp = c.Do("POST", "/kv/batch", `{"writes":[{"idempotency_key":"k","then":[{"delete_prefix":""}]}]}`)
+	wantBodyContains(t, "batch", resp, `"status":400`)
+
+	resp = c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix_base64":""}]}`)
+	wantBodyContains(t, "empty base64", resp, `{"deleted":1}`)
+}
