@@ -48,7 +48,7 @@ type DedupID struct {
 	Scope []byte
 
 	// Unverified says that Scope is a credential that may be renewed between retries, so it cannot
-	// select a namespace. Update then rejects a retry with another Scope instead of executing it
+	// select a namespace. A retry with another Scope is then rejected instead of being executed
 	// again, once the cluster has kv.Format8. See kv.DedupID.Shared.
 	Unverified bool
 }

@@ -31,7 +31,7 @@ func TestHTTPRetryReturnsStoredResponse(t *testing.T) {
 		{"session", []string{session, "Dengine-Sequence: 1"}, 200, "1"},
 		{"key", []string{`Idempotency-Key: "a quoted key"`}, 200, ""},
 		{"both", []string{session, "Dengine-Sequence: 2", "Idempotency-Key: both"}, 200, "2"},
-		{"scoped", []string{"Idempotency-Key: both", "Authorization: Bearer me"}, 200, ""},
+		{"credential", []string{"Idempotency-Key: credential", "Authorization: Bearer me"}, 200, ""},
 		{"condition", []string{session, "Dengine-Sequence: 3", `If-Match: "zz"`}, 412, "3"},
 	} {
 		url := c.API(0, "/kv/"+w.key)
@@ -206,8 +206,8 @@ func TestSessionLifecycleOverHTTP(t *testing.T) {
 		{"reused key", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k"}, 422, "idempotency_key_reused", "unknown", ""},
 		{"reused key in a session", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k", session, "Dengine-Sequence: 9"},
 			422, "idempotency_key_reused", "unknown", "9"},
-		{"same key from another client", "PUT", "/kv/c", leader, []string{"Idempotency-Key: k", "Authorization: Basic x"},
-			200, "", "", ""},
+		{"same key with another credential", "PUT", "/kv/b", leader, []string{"Idempotency-Key: k", "Authorization: Basic x"},
+			422, "idempotency_key_reused", "unknown", ""},
 
 		{"open on a follower", "POST", sessionPath, follower, []string{"Dengine-Session: new"},
 			503, "not_leader", "not-applied", ""},
@@ -228,9 +228,11 @@ func TestSessionLifecycleOverHTTP(t *testing.T) {
 func TestOneClientCannotFillIdempotencyTable(t *testing.T) {
 	t.Parallel()
 	const limit = 40
-	c := startCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys = limit })
+	tokens, secrets := clustertest.TokensFile(t, "greedy write:", "modest write:")
+	secretOf := map[string]string{"greedy": secrets[0], "modest": secrets[1]}
+	c := startCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) { cfg.MaxIdempotencyKeys, cfg.Tokens = limit, tokens })
 	put := func(client string, i int) clustertest.Response {
-		return c.Do("PUT", c.API(0, "/kv/a"), "v", "Authorization: Bearer "+client, fmt.Sprint("Idempotency-Key: ", i))
+		return c.Do("PUT", c.API(0, "/kv/a"), "v", "Authorization: Bearer "+secretOf[client], fmt.Sprint("Idempotency-Key: ", i))
 	}
 
 	stored := 0

@@ -32,20 +32,20 @@ func (r *request) dedupID() (id engine.DedupID, err error) {
 	}
 
 	if key := r.fields[fieldIdempotencyKey]; key != nil {
-		id.Scope = r.idempotencyScope()
+		id.Scope, id.Unverified = r.idempotencyScope()
 		id.Key, err = parseIdempotencyKey(key)
 	}
 	return id, err
 }
 
-// idempotencyScope returns the namespace of the client's idempotency keys.
-func (r *request) idempotencyScope() []byte {
+// idempotencyScope returns the Scope and Unverified fields of the client's engine.DedupID.
+func (r *request) idempotencyScope() (scope []byte, unverified bool) {
 	if r.token.Name == access.Anonymous {
-		return r.fields[fieldAuthorization]
+		return r.fields[fieldAuthorization], true
 	}
 	// Use the token's name, since its secret may be rotated between retries. The newline cannot
 	// appear in a header, which stops anonymous clients from forging this scope.
-	return []byte("\n" + r.token.Name)
+	return []byte("\n" + r.token.Name), false
 }
 
 func parseSession(value []byte) (id engine.SessionID, err error) {

@@ -199,3 +199,31 @@ func TestSessionIDsAreSecret(t *testing.T) {
 		t.Errorf("formatted session ID = %s, want it redacted", formatted)
 	}
 }
+
+// A gateway's credential can be renewed between retries. It could also be another user's, who must not
+// receive the stored response.
+func TestRetryWithAnotherUnverifiedCredentialIsRejected(t *testing.T) {
+	t.Parallel()
+	nodes := clustertest.Start(t, 3, clustertest.Timeouts10s)
+	leader := nodes.Leader()
+
+	for name, node := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
+		c := clustertest.NewClient(t, nodes.Servers[node])
+		for _, key := range []string{name, "dengine-series:" + name + ":1"} {
+			add := `"then":[{"add":"` + key + `","by":1}]`
+			alone := func(headers ...string) harness.Response {
+				return c.Do("POST", "/kv/txn", "{"+add+"}", append(headers, "Idempotency-Key: "+key)...)
+			}
+			batched := func(headers ...string) harness.Response {
+				return c.Do("POST", "/kv/batch", `{"writes":[{"idempotency_key":"`+key+`",`+add+`}]}`, headers...)
+			}
+
+			wantBodyContains(t, key+", first attempt", batched("Authorization: Bearer one"), `"status":200`)
+			wantError(t, key+", renewed", alone("Authorization: Bearer two"), 422, "idempotency_key_reused")
+			wantError(t, key+", no credential", alone(), 422, "idempotency_key_reused")
+			wantBodyContains(t, key+", renewed in a batch", batched("Authorization: Bearer two"), `"status":422`)
+			wantHeader(t, key+", same credential", alone("Authorization: Bearer one"), "Idempotency-Replayed", "true")
+			wantBody(t, key, c.Do("GET", "/kv/"+key+"?raw", ""), "1")
+		}
+	}
+}

@@ -292,7 +292,7 @@ func (r *request) decodeBatch(body []byte) ([]*batchItem, error) {
 	}
 
 	var items []*batchItem
-	scope := r.idempotencyScope()
+	scope, unverified := r.idempotencyScope()
 	err := kvjson.EachField(body, []string{"writes"}, func(o *kvjson.Object, name string) error {
 		return o.Elements(name, func() (err error) {
 			if len(items) == maxBatchWrites {
@@ -300,7 +300,7 @@ func (r *request) decodeBatch(body []byte) ([]*batchItem, error) {
 					engine.ErrTooLarge, maxBatchWrites)
 			}
 			item := new(batchItem)
-			item.write.DedupID.Scope = scope
+			item.write.DedupID = engine.DedupID{Scope: scope, Unverified: unverified}
 			items = append(items, item)
 			item.invalid, err = o.Try(name, func() error { return r.decodeBatchWrite(o, &item.write) })
 			return err
