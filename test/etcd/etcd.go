@@ -1,5 +1,5 @@
 // Package etcd runs etcd behind dengine-lb, using the commands in
-// docs/guides/balancer.md. It is shared by their test and their benchmark.
+// docs/guides/etcd-balancer.md. It is shared by their test and their benchmark.
 package etcd
 
 import (
@@ -28,11 +28,12 @@ type Cluster struct {
 	// CA is the path of the CA's certificate. ClientCert and ClientKey are those of a key pair that
 	// the members accept.
 	CA, ClientCert, ClientKey string
+	// Client presents that key pair, and opens a connection for each request.
+	Client *http.Client
 
 	t            harness.T
 	program, dir string
 	peers        []string // NAME=URL
-	client       *http.Client
 }
 
 // Start starts three members of the installed etcd and waits for them to elect a leader.
@@ -92,7 +93,7 @@ func (c *Cluster) AddLearner() *harness.Process {
 	c.t.Helper()
 	request := fmt.Sprintf(`{"peerURLs": [%q], "isLearner": true}`, c.addPeer())
 	harness.Eventually(c.t, "etcd to add a learner", func() error { // it refuses during its first 5 s
-		resp, err := harness.Do(c.client, http.MethodPost, "https://"+c.Leader().HTTP+"/v3/cluster/member/add", request)
+		resp, err := harness.Do(c.Client, http.MethodPost, "https://"+c.Leader().HTTP+"/v3/cluster/member/add", request)
 		if err == nil && resp.Status != http.StatusOK {
 			return errors.New(resp.Body)
 		}
@@ -118,7 +119,7 @@ func (c *Cluster) issueCerts(dir string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.client = &http.Client{
+	c.Client = &http.Client{
 		Timeout:   5 * time.Second,
 		Transport: &http.Transport{TLSClientConfig: store.Client(certs.Node, "member"), DisableKeepAlives: true},
 	}
@@ -130,7 +131,7 @@ func (c *Cluster) Leader() (leader *harness.Process) {
 	harness.Eventually(c.t, "etcd's members to agree on a leader", func() error {
 		leaders := 0
 		for _, p := range c.Members {
-			resp, err := harness.Do(c.client, http.MethodGet, "https://"+p.HTTP+"/metrics", "")
+			resp, err := harness.Do(c.Client, http.MethodGet, "https://"+p.HTTP+"/metrics", "")
 			if err != nil {
 				return err
 			}
@@ -161,13 +162,13 @@ type Recipe struct {
 func TCP() Recipe { return Recipe{"dengine-lb --tcp --listen :2379", "health"} }
 
 // Gateway returns the recipe that forwards requests to the JSON gateway.
-func Gateway() Recipe { return Recipe{"dengine-lb --certs certs --tls off --read-path", "backend"} }
+func Gateway() Recipe { return Recipe{"dengine-lb --certs certs --tls off", "backend"} }
 
 // StartBalancer follows a recipe from the guide in the repository at root, changing only the addresses.
 // The result's HTTP field is the balancer's client address, and Health is its admin address.
 func (c *Cluster) StartBalancer(root string, recipe Recipe) *harness.Process {
 	c.t.Helper()
-	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/balancer.md"))
+	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/etcd-balancer.md"))
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -1,5 +1,5 @@
-// Package redis runs the installed redis-server under Sentinel and behind dengine-lb, using the settings in
-// docs/guides/balancer.md.
+// Package redis runs the installed redis-server under Sentinel and behind dengine-lb. All three take their
+// settings from docs/guides/redis.md.
 package redis
 
 import (
@@ -18,45 +18,57 @@ const (
 	Password = "hunter2"
 	// Group is the name under which Sentinel monitors the servers.
 	Group = "main"
+
+	configFile = "redis.conf" // in a process's Dir
 )
 
-// A Cluster is a primary, two replicas and one Sentinel, which replaces the primary after 2 s of silence.
+// A Cluster is a primary, two replicas and their Sentinels.
 type Cluster struct {
-	Servers  []*harness.Process // HTTP is the client address
-	Sentinel *harness.Process
+	Servers   []*harness.Process // HTTP is the client address, and Dir has the settings and the data
+	Sentinels []*harness.Process
 
-	t harness.T
+	t    harness.T
+	root string
 }
 
-// Start starts a cluster and waits until it can fail over.
-func Start(t harness.T) *Cluster {
+// Start starts a cluster from the guide in the repository at root, and waits until it can fail over. The
+// guide has three Sentinels. If sentinels is 1, the quorum is lowered to match.
+func Start(t harness.T, root string, sentinels int) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t}
-	addrs := harness.FreePorts(t, 4)
-	primary := strings.Replace(addrs[0], ":", " ", 1)
+	c := &Cluster{t: t, root: root}
+	addrs := harness.FreePorts(t, 3+sentinels)
+	primary := hostAndPort(addrs[0])
 
 	for i, addr := range addrs[:3] {
-		config := []string{"masterauth " + Password, "min-replicas-to-write 1", "repl-diskless-sync-delay 0"}
-		if i > 0 {
-			config = append(config, "replicaof "+primary)
+		config := guideFile(t, root, "redis.conf", "PASSWORD", Password, "redis1 6379", primary)
+		if i == 0 {
+			config = replicaOfRE.ReplaceAllString(config, "")
 		}
 		c.Servers = append(c.Servers, c.start(fmt.Sprintf("redis%d", i+1), addr, config))
 	}
 
 	// Sentinel asks the primary for its replicas only every 10 s, so start it once they are there.
 	c.waitFor(c.Servers[0], "INFO replication", "state=online", 2)
-	c.Sentinel = c.start("sentinel", addrs[3], []string{
-		"sentinel monitor " + Group + " " + primary + " 1",
-		"sentinel auth-pass " + Group + " " + Password,
-		"sentinel down-after-milliseconds " + Group + " 2000",
-		"sentinel failover-timeout " + Group + " 10000",
-	}, "--sentinel")
+	config := guideFile(t, root, "sentinel.conf", "PASSWORD", Password, "redis1 6379", primary)
+	if sentinels == 1 {
+		config = strings.Replace(config, primary+" 2", primary+" 1", 1)
+	}
+	for i, addr := range addrs[3:] {
+		c.Sentinels = append(c.Sentinels, c.start(fmt.Sprintf("sentinel%d", i+1), addr, config, "--sentinel"))
+	}
+
+	for _, p := range c.Sentinels {
+		c.waitFor(p, "SENTINEL SENTINELS "+Group, "\nflags\nsentinel\n", sentinels-1)
+	}
 	c.Primary()
 	return c
 }
 
+// hostAndPort returns an address as Redis writes it.
+func hostAndPort(addr string) string { return strings.Replace(addr, ":", " ", 1) }
+
 // start starts a process with a config file of its own, which it rewrites when its role changes.
-func (c *Cluster) start(name, addr string, config []string, flags ...string) *harness.Process {
+func (c *Cluster) start(name, addr, config string, flags ...string) *harness.Process {
 	c.t.Helper()
 	program, err := harness.LookPath("redis-server")
 	if err != nil {
@@ -65,16 +77,44 @@ func (c *Cluster) start(name, addr string, config []string, flags ...string) *ha
 
 	dir := c.t.TempDir()
 	host, port, _ := net.SplitHostPort(addr)
-	file := filepath.Join(dir, "redis.conf")
-	config = append(config, "bind "+host, "port "+port, "requirepass "+Password, "")
-	if err := os.WriteFile(file, []byte(strings.Join(config, "\n")), 0o600); err != nil {
+	file := filepath.Join(dir, configFile)
+	if err := os.WriteFile(file, []byte(config+"bind "+host+"\nport "+port+"\n"), 0o600); err != nil {
 		c.t.Fatal(err)
 	}
 
 	p := harness.StartProcess(c.t, dir, program, append([]string{file}, flags...))
 	c.t.Cleanup(p.Kill)
-	p.Name, p.HTTP = name, addr
+	p.Name, p.HTTP, p.Dir = name, addr, dir
 	return p
+}
+
+var replicaOfRE = regexp.MustCompile(`(?m)^replicaof .*\n`)
+
+// SetReplicaOf undoes what Sentinel wrote to a server's settings, as a tool that manages the file would.
+// At its next start, the server follows primary, or is a primary itself if that is nil.
+func (c *Cluster) SetReplicaOf(server, primary *harness.Process) {
+	c.t.Helper()
+	file := filepath.Join(server.Dir, configFile)
+	config, err := os.ReadFile(file)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+
+	config = replicaOfRE.ReplaceAll(config, nil)
+	if primary != nil {
+		config = fmt.Appendln(config, "replicaof", hostAndPort(primary.HTTP))
+	}
+	if err := os.WriteFile(file, config, 0o600); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// RemoveData removes the snapshot of a server that is not running, if it has one.
+func (c *Cluster) RemoveData(server *harness.Process) {
+	c.t.Helper()
+	if err := os.RemoveAll(filepath.Join(server.Dir, "dump.rdb")); err != nil {
+		c.t.Fatal(err)
+	}
 }
 
 // waitFor waits until p's reply to command contains text n times.
@@ -89,11 +129,11 @@ func (c *Cluster) waitFor(p *harness.Process, command, text string, n int) {
 	})
 }
 
-// Primary waits until Sentinel sees both replicas following a primary, and returns that one.
+// Primary waits until the first Sentinel sees both replicas following a primary, and returns that one.
 func (c *Cluster) Primary() *harness.Process {
 	c.t.Helper()
-	c.waitFor(c.Sentinel, "SENTINEL REPLICAS "+Group, "\nmaster-link-status\nok\n", 2)
-	reply, err := Do(c.Sentinel.HTTP, "SENTINEL GET-MASTER-ADDR-BY-NAME "+Group)
+	c.waitFor(c.Sentinels[0], "SENTINEL REPLICAS "+Group, "\nmaster-link-status\nok\n", 2)
+	reply, err := Do(c.Sentinels[0].HTTP, "SENTINEL GET-MASTER-ADDR-BY-NAME "+Group)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -107,27 +147,19 @@ func (c *Cluster) Primary() *harness.Process {
 	return nil
 }
 
-// StartBalancer follows the recipe from the guide in the repository at root, changing only the addresses
-// and the password. The result's HTTP field is the address for the primary, and Health is the admin address.
-// The address for the replicas is returned separately.
-func (c *Cluster) StartBalancer(root, password string) (lb *harness.Process, replicas string) {
+// StartBalancer follows the guide's recipe, changing only the addresses and the password. The result's HTTP
+// field is the address for the primary, and Health is the admin address. The address for the replicas is
+// returned separately.
+func (c *Cluster) StartBalancer(password string) (lb *harness.Process, replicas string) {
 	c.t.Helper()
-	guide, err := os.ReadFile(filepath.Join(root, "docs/guides/balancer.md"))
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	recipe := regexp.MustCompile("(?s)\n## Valkey and Redis\n.*?```toml\n(.*?)```").FindSubmatch(guide)
-	if recipe == nil {
-		c.t.Fatal("the guide has no recipe for Valkey and Redis")
-	}
-
 	ports := harness.FreePorts(c.t, 3)
 	changes := []string{`":6379"`, `"` + ports[0] + `"`, `":6380"`, `"` + ports[1] + `"`, "PASSWORD", password}
 	for _, p := range c.Servers {
 		changes = append(changes, p.Name+":6379", p.HTTP)
 	}
+
 	dir := c.t.TempDir()
-	config := strings.NewReplacer(changes...).Replace(string(recipe[1]))
+	config := guideFile(c.t, c.root, "redis.toml", changes...)
 	if err := os.WriteFile(filepath.Join(dir, "redis.toml"), []byte(config), 0o600); err != nil {
 		c.t.Fatal(err)
 	}

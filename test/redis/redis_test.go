@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -19,12 +21,18 @@ const repoRoot = "../.."
 
 func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
+// start starts a cluster with one Sentinel, which needs no time for an election.
 func start(t *testing.T) *redis.Cluster {
+	t.Helper()
+	return startWithSentinels(t, 1)
+}
+
+func startWithSentinels(t *testing.T, n int) *redis.Cluster {
 	t.Helper()
 	if _, err := harness.LookPath("redis-server"); err != nil {
 		harness.Skip(t, "redis-server is not in PATH; .ci/install installs it")
 	}
-	return redis.Start(t)
+	return redis.Start(t, repoRoot, n)
 }
 
 // A balancer is dengine-lb in front of a cluster whose servers were all up when it started.
@@ -35,7 +43,7 @@ type balancer struct {
 
 func startBalancer(t *testing.T, c *redis.Cluster) balancer {
 	t.Helper()
-	process, replicas := c.StartBalancer(repoRoot, redis.Password)
+	process, replicas := c.StartBalancer(redis.Password)
 	for _, server := range c.Servers {
 		waitForState(t, process, server, "up", "")
 	}
@@ -73,14 +81,17 @@ func do(t *testing.T, addr, command string) string {
 	return reply
 }
 
+func serverAt(c *redis.Cluster, port string) *harness.Process {
+	return c.Servers[slices.IndexFunc(c.Servers, func(p *harness.Process) bool { return strings.HasSuffix(p.HTTP, ":"+port) })]
+}
+
 // serversBehind opens several connections to addr, and returns the names of the servers that they reach.
 func serversBehind(t *testing.T, c *redis.Cluster, addr string) string {
 	t.Helper()
 	var names []string
 	for range 12 {
 		_, port, _ := strings.Cut(do(t, addr, "CONFIG GET port"), "\n")
-		i := slices.IndexFunc(c.Servers, func(p *harness.Process) bool { return strings.HasSuffix(p.HTTP, ":"+port) })
-		names = append(names, c.Servers[i].Name)
+		names = append(names, serverAt(c, port).Name)
 	}
 	slices.Sort(names)
 	return strings.Join(slices.Compact(names), " ")
@@ -99,7 +110,7 @@ func TestRestartedFormerPrimaryGetsNoClients(t *testing.T) {
 	promoted := serversBehind(t, c, b.HTTP) // the first connection waits for the failover
 	do(t, b.HTTP, "SET colour blue")
 
-	c.Sentinel.Kill() // so that the former primary keeps its role
+	c.Sentinels[0].Kill() // so that the former primary keeps its role
 	old.Start()
 	waitForState(t, b.Process, old, "deposed", "")
 	if got := serversBehind(t, c, b.HTTP); got != promoted {
@@ -109,7 +120,7 @@ func TestRestartedFormerPrimaryGetsNoClients(t *testing.T) {
 		t.Errorf("the replicas' port leads to %s, including the former primary", got)
 	}
 
-	c.Sentinel.Start()
+	c.Sentinels[0].Start()
 	waitForState(t, b.Process, old, "up", "")
 	if got := do(t, old.HTTP, "GET colour"); got != "blue" {
 		t.Errorf("back in rotation, the former primary has %q, want blue", got)
@@ -124,6 +135,7 @@ func TestLoadingReplicaGetsNoClients(t *testing.T) {
 		t.Fatalf("the replicas' port leads to %s, want %s", got, want)
 	}
 
+	c.Sentinels[0].Kill() // on a busy machine, the script could cause a failover
 	replica := c.Servers[1]
 	do(t, b.HTTP, `EVAL "for i = 1, 5000 do redis.call('SET', i, string.rep('x', 1024)) end" 0`)
 	harness.Until(t, "the keys to reach the replica", func() bool { return do(t, replica.HTTP, "DBSIZE") == "5000" })
@@ -144,7 +156,7 @@ func TestLoadingReplicaGetsNoClients(t *testing.T) {
 func TestConnectionsLeaveReplacedPrimary(t *testing.T) {
 	t.Parallel()
 	for name, replace := range map[string]func(*testing.T, *redis.Cluster){
-		"switchover": func(t *testing.T, c *redis.Cluster) { do(t, c.Sentinel.HTTP, "SENTINEL FAILOVER "+redis.Group) },
+		"switchover": func(t *testing.T, c *redis.Cluster) { do(t, c.Sentinels[0].HTTP, "SENTINEL FAILOVER "+redis.Group) },
 		"freeze":     func(_ *testing.T, c *redis.Cluster) { c.Primary().Signal(syscall.SIGSTOP) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -180,7 +192,7 @@ func TestPrimaryWithoutReplicasStillServesReads(t *testing.T) {
 		return strings.Contains(do(t, c.Servers[0].HTTP, "INFO replication"), "min_slaves_good_slaves:0")
 	})
 
-	process, _ := c.StartBalancer(repoRoot, redis.Password)
+	process, _ := c.StartBalancer(redis.Password)
 	if got := do(t, process.HTTP, "GET colour"); got != "blue" {
 		t.Errorf("GET colour = %q, want blue", got)
 	}
@@ -189,10 +201,30 @@ func TestPrimaryWithoutReplicasStillServesReads(t *testing.T) {
 func TestWrongPasswordIsExplained(t *testing.T) {
 	t.Parallel()
 	c := start(t)
-	process, _ := c.StartBalancer(repoRoot, "swordfish")
+	process, _ := c.StartBalancer("swordfish")
 
 	waitForState(t, process, c.Servers[0], "down", "check the user and password")
 	if log := process.Log(); strings.Contains(log, "swordfish") {
 		t.Errorf("the log contains the password:\n%s", log)
 	}
+}
+
+func TestPasswordWithSpacesAndQuotes(t *testing.T) {
+	t.Parallel()
+	const password = `it's a "pass\new" #word`
+	c := start(t)
+	c.Sentinels[0].Kill() // it would lose access, and fail over
+	do(t, c.Servers[0].HTTP, fmt.Sprintf("CONFIG SET requirepass %q", password))
+
+	guide, err := os.ReadFile(filepath.Join(repoRoot, redis.Guide))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var escapes []string
+	for _, m := range regexp.MustCompile("`(.)` as `([^`]+)`").FindAllStringSubmatch(string(guide), -1) {
+		escapes = append(escapes, m[1], m[2])
+	}
+
+	process, _ := c.StartBalancer(strings.NewReplacer(escapes...).Replace(password))
+	waitForState(t, process, c.Servers[0], "up", "")
 }

@@ -24,10 +24,10 @@ type redisCluster struct {
 
 func startRedis(t harness.T) cluster {
 	t.Helper()
-	c := &redisCluster{Cluster: redis.Start(t), t: t}
-	balancer, _ := c.StartBalancer(".", redis.Password)
+	c := &redisCluster{Cluster: redis.Start(t, ".", 1), t: t}
+	balancer, _ := c.StartBalancer(redis.Password)
 
-	vars := map[string]any{"Servers": serversOf(c.Servers), "Password": redis.Password, "Group": redis.Group, "Sentinel": c.Sentinel.HTTP}
+	vars := map[string]any{"Servers": serversOf(c.Servers), "Password": redis.Password, "Group": redis.Group, "Sentinel": c.Sentinels[0].HTTP}
 	c.fronts = []proxy{
 		{ours, balancer.HTTP},
 		startHAProxy(t, "HAProxy, asking the servers", "redis.cfg", vars),
@@ -52,7 +52,7 @@ func (c *redisCluster) prepare(name string) event {
 	switch name {
 	case switchover:
 		return event{begin: func() {
-			c.do(c.Sentinel, "SENTINEL FAILOVER "+redis.Group)
+			c.do(c.Sentinels[0], "SENTINEL FAILOVER "+redis.Group)
 			harness.Until(c.t, "a new primary", func() bool { return c.namedPrimary() != primary })
 		}}
 	case addMember:
@@ -76,7 +76,7 @@ func (c *redisCluster) prepare(name string) event {
 // namedPrimary returns the server that Sentinel names as the primary, even in the middle of a failover.
 func (c *redisCluster) namedPrimary() *harness.Process {
 	c.t.Helper()
-	addr := strings.Replace(c.do(c.Sentinel, "SENTINEL GET-MASTER-ADDR-BY-NAME "+redis.Group), "\n", ":", 1)
+	addr := strings.Replace(c.do(c.Sentinels[0], "SENTINEL GET-MASTER-ADDR-BY-NAME "+redis.Group), "\n", ":", 1)
 	return c.Servers[slices.IndexFunc(c.Servers, func(p *harness.Process) bool { return p.HTTP == addr })]
 }
 
