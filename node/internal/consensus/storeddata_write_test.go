@@ -4,6 +4,7 @@ import (
 	"archive/zip"
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -141,6 +142,11 @@ func (c *cluster) commitEveryOperation(prefix string, id byte) {
 	shared := withKey("shared")
 	shared.Shared = true
 	commit(kv.Command{Op: kv.OpTxn, ID: shared, Txn: &kv.Txn{Optimistic: true, Checksum: 10, Response: []byte("shared")}})
+	for _, number := range []byte{1, 2} { // a shared series whose sender changes
+		shared.Key = fmt.Appendf(nil, "%sshared%d:%d", kv.SeriesPrefix, id, number)
+		shared.Scope = kv.Scope{id, 5, number}
+		commit(put("renewed", "1", shared))
+	}
 	large := bytes.Repeat([]byte("r"), 257)
 	commit(kv.Command{Op: kv.OpTxn, ID: inSession(5), Txn: &kv.Txn{Optimistic: true, Checksum: 9, Response: large}})
 	commit(kv.Command{Op: kv.OpRenewSession, ID: kv.DedupID{Session: session}, Delivered: []uint64{4, 5}},

@@ -16,7 +16,7 @@ import (
 //   - gaps between slots, the first and last slots, and the maximum sequence number
 //   - a closed session and an expired one
 //   - results with every status that can be stored
-//   - idempotency keys, including a shared one if the format has them
+//   - idempotency keys, including a shared one and a shared series if the format has them
 func sampleState(t *testing.T, format uint64) *kv.Machine {
 	t.Helper()
 	f := &fixture{t: t, m: new(kv.Machine), term: 3}
@@ -65,6 +65,12 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	if format >= kv.Format8 {
 		f.setLimits(func(l *kv.Limits) { l.MaxKeys += 2 })
 		f.wantResult(shared(payment("ada", "k")), kv.StatusOK, false)
+	}
+
+	if format >= kv.Format9 {
+		f.setLimits(func(l *kv.Limits) { l.MaxKeys += 3 })
+		f.wantResult(shared(inSeries(payment("ada", ""), "s", 1)), kv.StatusOK, false)
+		f.wantResult(shared(inSeries(payment("renewed", ""), "s", 2)), kv.StatusOK, false)
 	}
 
 	f.term, f.elapsed = 4, 0

@@ -139,14 +139,3 @@ func (s *keyspace) removePrefix(prefix string) {
 		s.remove(key)
 	}
 }
-
-// nextToExpire returns the key with the earliest deadline. The deadline is zero if no key has a
-// TTL.
-func (s *keyspace) nextToExpire() (key string, deadline uint64) {
-	s.deadlines.ascend("", func(r record) bool {
-		key = r.key()[deadlineBytes:]
-		deadline = binary.BigEndian.Uint64([]byte(r.key()[:deadlineBytes]))
-		return false
-	})
-	return key, deadline
-}

@@ -65,7 +65,7 @@ func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 func (p Position) Text(cluster, prefix string) string {
 	round := p.round
 	if p.hasCount {
-		// The count takes the place of the round, whose revision 0.2.0 ignores between rounds.
+		// The count takes the place of the round, which is unused between rounds.
 		round = stamp{p.count + 1, p.base.index}
 	}
 

@@ -39,7 +39,9 @@ type keyLookup struct {
 // lookupKey looks up id's idempotency key.
 //
 // When the cluster switches to Format8, two copies of a write can differ in DedupID.Shared, and be logged
-// in either order. Each therefore also looks where the other would have been stored.
+// in either order. Each therefore also looks where the other would have been stored. By then, a shared
+// series may have moved on to renewed credentials, so its first sender counts too. Other senders don't, or
+// anyone could block a verified client's series.
 func (m *Machine) lookupKey(id *DedupID) keyLookup {
 	own := keyLookup{scope: id.Scope}
 	own.key, own.number = ParseSeries(id.Key)
@@ -50,7 +52,8 @@ func (m *Machine) lookupKey(id *DedupID) keyLookup {
 
 	shared := keyLookup{scope: Scope([]byte(sharedScope)), key: own.key, number: own.number}
 	shared.last, shared.found = m.liveRecord(&shared.scope, shared.key)
-	if id.Shared || (shared.alreadyUsed() && shared.last.sender == id.Scope) {
+	sameSender := shared.last.sender == id.Scope || shared.last.firstSender == id.Scope
+	if id.Shared || (shared.alreadyUsed() && sameSender) {
 		return shared
 	}
 	return own

@@ -49,10 +49,13 @@ func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
 	b = fmt.Appendf(b, `,"etag":"\"%d\"","writes":%d`, it.Rev, it.Writes)
 
 	if it.Deadline != 0 {
-		// A key can linger briefly past its deadline. Make sure that it still expires after a
-		// restore.
+		// A key can linger past its deadline. Make sure that it still expires after a restore, and only
+		// shares its deadline with the same keys as before; see kv.MaxExpiryGroup.
 		remaining := time.Duration(it.Deadline - min(it.Deadline, now))
-		b = fmt.Appendf(b, `,"ttl":"%v"`, max(remaining, time.Millisecond))
+		if remaining < time.Millisecond {
+			remaining = time.Millisecond + time.Duration(it.Deadline)%time.Millisecond
+		}
+		b = fmt.Appendf(b, `,"ttl":"%v"`, remaining)
 	}
 	return append(b, "}\n"...)
 }

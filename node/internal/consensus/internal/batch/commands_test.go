@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/batch"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -26,5 +27,19 @@ func TestEntryChangesLimitedNumberOfKeys(t *testing.T) {
 		if entry.Len() > tt.maxCommands {
 			t.Errorf("%s: an entry holds %d transactions, want at most %d", tt.name, entry.Len(), tt.maxCommands)
 		}
+	}
+}
+
+// The keys that an entry writes with one TTL share a deadline, so a larger entry could have its transactions torn.
+func TestEntryFitsInOneExpiryGroup(t *testing.T) {
+	t.Parallel()
+	changes := slices.Repeat([]kv.Change{{Key: []byte("k"), TTL: 1}}, 100)
+	var entry batch.Commands
+	for range batch.MaxEntryCommands {
+		entry.Add(&kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: changes}}, consensus.DefaultConfig().MaxEntryBytes)
+	}
+
+	if keys := entry.Len() * len(changes); keys > kv.MaxExpiryGroup {
+		t.Errorf("an entry writes %d keys, want at most %d", keys, kv.MaxExpiryGroup)
 	}
 }
