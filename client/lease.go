@@ -65,7 +65,7 @@ func (l *lease) get(ctx context.Context, deadline time.Time) (it Item, queued bo
 	if err != nil {
 		return Item{}, false, err
 	}
-	return items[0].item(), items[0].Queued, nil
+	return items[0].expiringItem(time.Now()), items[0].Queued, nil
 }
 
 // write executes a put or delete if the key has the given ETag. It can join a batch, and has an

@@ -75,10 +75,7 @@ func (c *Client) Scan(ctx context.Context, r Range) iter.Seq2[Item, error] {
 // readPage returns a page of keys and the query for the next page, which is empty after the last one.
 func (c *Client) readPage(ctx context.Context, query string) (items []Item, next string, err error) {
 	var p struct {
-		Items []struct {
-			wireItem
-			TTL string
-		}
+		Items  []wireItem
 		Cursor string
 	}
 	r := request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}
@@ -92,10 +89,7 @@ func (c *Client) readPage(ctx context.Context, query string) (items []Item, next
 	received := time.Now()
 	items = make([]Item, len(p.Items))
 	for i, w := range p.Items {
-		items[i] = w.item()
-		if ttl, err := time.ParseDuration(w.TTL); err == nil {
-			items[i].Expires = received.Add(ttl)
-		}
+		items[i] = w.expiringItem(received)
 	}
 
 	if p.Cursor != "" {

@@ -136,6 +136,7 @@ func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout t
 	start := time.Now()
 	deadline := start.Add(readTimeout)
 	yieldUntil, backoff := start.Add(yieldLimit(ctx, timeout)), yieldBackoff
+	triedOverdue := false
 	for {
 		it, queued, err := l.get(ctx, deadline)
 		if err != nil {
@@ -143,6 +144,7 @@ func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout t
 		}
 
 		deadline = start.Add(timeout)
+		overdue := !it.Expires.IsZero() && time.Until(it.Expires) <= 0
 		switch {
 		case queued && time.Now().Before(yieldUntil): // the lock is being handed over
 			sleep(ctx, min(backoff, time.Until(yieldUntil)))
@@ -152,6 +154,9 @@ func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout t
 			err = l.put(graceCtx, deadline, 0)
 		case it.Value == l.value: // our put succeeded, but its response was lost
 			err = l.adopt(ctx, deadline, it.ETag)
+		case overdue && !triedOverdue: // in a burst of expiring keys, it takes a write to remove this one
+			triedOverdue = true
+			err = l.put(graceCtx, deadline, 0)
 		default:
 			return it.ETag, fmt.Errorf("%w: %s has the value %.200q", ErrLockHeld, l.key, it.Value)
 		}

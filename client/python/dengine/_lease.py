@@ -210,11 +210,15 @@ class Lease:
         start = time.monotonic()
         deadline = start + read_timeout
         yield_until, backoff = start + min(_MAX_YIELD, timeout / 4), _YIELD_BACKOFF
+        tried_overdue = False
         while True:
             try:
                 item, queued = self.get(deadline, stop)
             except Unavailable as error:
                 return error
+            if item and item.value != self._value and item.ttl == 0 and not tried_overdue:
+                # In a burst of expiring keys, it takes a write to remove this one.
+                item, tried_overdue = None, True
             if item and item.value != self._value:
                 holder = item.value[:200].decode(errors="replace")
                 return LockHeld(f"another client holds {self.key}: {holder!r}", [FailedCheck(self.key, item.etag)])

@@ -69,6 +69,7 @@ func (n *Node) AwaitVacancy(ctx context.Context, w Waiter, interrupt <-chan stru
 func (n *Node) serveQueue(key string) {
 	ctx := n.Context()
 	for ctx.Err() == nil && !n.queues.removeIfEmpty(key) {
+		n.expireIfOverdue(ctx, key)
 		if n.takeTurn(ctx, key) || n.queues.waiting(key) == 0 {
 			continue
 		}
@@ -113,6 +114,19 @@ func (n *Node) takeTurn(ctx context.Context, key string) (offered bool) {
 		}
 	}
 	return offered
+}
+
+// expireIfOverdue frees a lock that is stuck in a burst of expiring keys. A write that names the key
+// removes it, but the waiters don't write until it is gone.
+func (n *Node) expireIfOverdue(ctx context.Context, key string) {
+	item, _, _, now := n.state.Get([]byte(key))
+	overdue := item.Deadline != 0 && item.Deadline <= now
+	if !overdue || n.state.Format.Load() < kv.Format9 {
+		return
+	}
+
+	check := kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Checks: []kv.Check{{Range: kv.Range{Key: key}}}}}
+	_, _ = n.Group.Commit(ctx, &check, nil) // if this fails, the next turn tries again
 }
 
 // followLeader keeps asking the leader for its commit index for a moment, or until the key is absent.
