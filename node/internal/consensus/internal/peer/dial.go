@@ -198,6 +198,9 @@ func (p *Port) clientHandshake(ctx context.Context, c net.Conn, kind byte, membe
 	case reply.Error != "":
 		return reply, errors.New(reply.Error)
 	}
+	if err := p.checkVersion(p.Node.NameOf(member), reply.Format); err != nil {
+		return reply, err
+	}
 
 	// This fails if the acceptor is running from an older copy of its data directory.
 	if err := p.Incarnations.record(member, p.Node.NameOf(member), reply.incarnationHistory, true); err != nil {

@@ -245,6 +245,8 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error
 		case resp.Incarnation != h.Incarnation || resp.TokenHash != tokenHash:
 			err = fmt.Errorf("%s is running at %s, so the caller must be another process using a copy of its data directory",
 				h.From, addr)
+		default:
+			err = p.checkVersion(h.From, resp.Format)
 		}
 		return addr, err
 	}
@@ -255,4 +257,17 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error
 	}
 	p.recordLocation(h.Member, Location{addr, h.Incarnation, tokenHash})
 	return true, nil
+}
+
+// checkVersion rejects a member that is too old to run alongside this one, given the newest state format
+// that it can read. It would miss the metadata in our appends, which protects it from a diverging log.
+func (p *Port) checkVersion(name string, format uint64) error {
+	if format >= kv.Format8 {
+		return nil
+	}
+
+	err := fmt.Errorf("%s is running a version before 0.3.0, which cannot work with this version of %s; "+
+		"upgrade every node to 0.3.0 first", name, p.self.From)
+	p.Log.Warn("rejected a member", zap.String("member", name), zap.Error(err))
+	return err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -30,6 +31,7 @@ func openPort(t testing.TB, id, incarnation string, opts ...func(*Config)) *Port
 	}
 
 	node := &fakeNode{id: id, incarnation: incarnation, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}
+	node.format = kv.ReadableFormat
 	node.raftStarted = make(chan struct{})
 	cfg := Config{
 		Listen:       "127.0.0.1:0",
@@ -69,6 +71,7 @@ func wantErrorContaining(t *testing.T, op string, err error, want string) {
 type fakeNode struct {
 	id          string
 	incarnation string
+	format      uint64
 	lineage     []datadir.Predecessor // nil until the node joins a cluster
 	addrs       map[string][]string   // keyed by member ID
 	removed     sync.Map              // set of removed member IDs
@@ -109,7 +112,7 @@ func (f *fakeNode) Excludes(member string) bool {
 func (f *fakeNode) NameOf(member string) string { return member }
 
 func (f *fakeNode) Receive(req DiscoveryRequest) DiscoveryResponse {
-	resp := DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation}
+	resp := DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation, Format: f.format}
 	return resp.SignedBy(f.Identity().Key, f.Identity().Cluster, req.Nonce)
 }
 
