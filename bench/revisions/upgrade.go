@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/internal/loadgen"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
@@ -14,7 +15,8 @@ import (
 // upgrade performs a rolling upgrade from the old build to the new one, rolling one node back along
 // the way. Each node is made the leader before it is replaced, and is then made the leader again
 // and killed, once by itself and once with its host. Throughout, clients read and write through both
-// an old and a new balancer, and every request must succeed.
+// an old and a new balancer, and every request must succeed. With each mix of versions, a burst of keys
+// expires, and the nodes must then have the same state.
 func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	builds, err := buildAll(p, base)
 	if err != nil {
@@ -48,6 +50,17 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	}
 	progress("all nodes are old")
 
+	db, err := client.New(client.Config{URLs: []string{c.Frontend}, Timeout: time.Minute})
+	if err != nil {
+		return err
+	}
+	checkBurst := func() {
+		if err := expireBurst(db); err != nil {
+			p.Fatal(err)
+		}
+		fmt.Fprintf(stdout, "%d keys expired, and the nodes agree at index %d\n", burstGroups*burstGroupKeys, compareReplicas(c))
+	}
+
 	for _, step := range []struct {
 		node int
 		to   buildDir
@@ -61,6 +74,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		n.Start()
 		c.WaitReady()
 		progress(n.Name + " was replaced by the " + step.to.name + " build")
+		checkBurst()
 
 		makeLeader(c, n)
 		n.Kill()
@@ -70,6 +84,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 
 		makeLeader(c, n)
 		progress(n.Name + " led again")
+		checkBurst()
 		n.KillHost()
 		progress(n.Name + "'s host died")
 		n.Start()
