@@ -2,7 +2,6 @@ package lineage
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -21,6 +20,9 @@ type Guard struct {
 	fenceChecks atomic.Int32                // number of reports being verified by HandleSuccessor
 	lastEntry   func() (index, term uint64) // set by LogLoaded
 	rivalsKnown chan struct{}               // closed once the first check for rivals has ended
+
+	askedPredecessor atomic.Bool   // set once BeforeSuccession has started to ask the predecessor
+	successionKnown  chan struct{} // closed once it has the answer
 
 	// These belong to CheckRivals and then to Run.
 	rivals []membership.Neighbour
@@ -55,32 +57,19 @@ type Node interface {
 
 // NewGuard returns a Guard that stores its findings in r.
 func NewGuard(r *Record, cfg GuardConfig) *Guard {
-	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{})}
+	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), successionKnown: make(chan struct{})}
 	r.cfg.Standing.When(standing.CheckingFence, "", func() bool { return g.fenceChecks.Load() > 0 })
 	r.cfg.Standing.When(standing.CheckingRivals, lookingForRivals, g.isLookingForRivals)
 	return g
 }
 
 // BeforeServing returns an error if the data directory must not be used. It must be called before
-// the port accepts connections, because a handshake would fence a predecessor.
+// the node serves anyone.
 func (g *Guard) BeforeServing() error {
 	if err := g.checkRejection(); err != nil {
 		return err
 	}
-	return g.yieldToPredecessor()
-}
-
-// yieldToPredecessor rejects the data directory of a restored or recovered cluster that has not acted
-// yet (see BeforeActing), if the cluster that it would replace has resumed.
-func (g *Guard) yieldToPredecessor() error {
-	if !g.cfg.Dir.Identity().Unserved {
-		return nil
-	}
-
-	if old := g.resumedPredecessor(); old != nil {
-		g.Reject(fmt.Errorf("%w: %s belongs to cluster %s, which has had a leader since", errPredecessorResumed, old.Name, old.Cluster))
-	}
-	return context.Cause(g.Ctx)
+	return g.yieldToPredecessor(g.SetWaitReason)
 }
 
 // LogLoaded takes the node out of service if an earlier run was fenced. lastEntry returns the end of

@@ -7,9 +7,7 @@ import (
 	"maps"
 	"slices"
 	"syscall"
-	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 )
@@ -34,28 +32,45 @@ func (g *Guard) findRivals(known []membership.Neighbour) []membership.Neighbour 
 	return rivals
 }
 
-const (
-	predecessorLoadTimeout  = 2 * time.Minute // how long to wait for an old node to load its log
-	predecessorPollInterval = 20 * time.Millisecond
-)
-
 // resumedPredecessor asks the listed and the abandoned nodes whether a cluster that this one would
 // fence has resumed; see membership.Viewpoint.ResumedPredecessor.
-func (g *Guard) resumedPredecessor() *membership.Neighbour {
-	ctx, cancel := context.WithTimeout(g.Ctx, predecessorLoadTimeout)
-	defer cancel()
-
-	for delay := predecessorPollInterval; ; delay = min(delay+predecessorPollInterval, time.Second) {
-		resumed, certain := g.viewpoint().ResumedPredecessor(g.formerNeighbours())
-		if certain {
-			return resumed
-		}
-
-		g.SetWaitReason("it is waiting for a node of the cluster that it replaces to load its log")
-		if !clock.Sleep(ctx, delay) {
-			return nil
+func (g *Guard) resumedPredecessor() (resumed *membership.Neighbour, certain bool) {
+	addrs := slices.Clone(g.cfg.Dir.Identity().Abandoned) // the settings may no longer list them
+	for _, m := range g.ListedNodes {
+		if m.Name != g.Local.Name && !slices.Contains(addrs, m.Raft) {
+			addrs = append(addrs, m.Raft)
 		}
 	}
+
+	resumed, certain, answered := g.askIfResumed(addrs)
+	if resumed == nil && len(answered) < len(addrs) {
+		// The others may have elected a leader while we waited for a dead host.
+		resumed, certain, _ = g.askIfResumed(answered)
+	}
+	return resumed, certain
+}
+
+// askIfResumed asks the nodes at addrs once. It returns at the first proof, so that a dead host does not
+// give a client the time to write here.
+func (g *Guard) askIfResumed(addrs []string) (resumed *membership.Neighbour, certain bool, answered []string) {
+	ctx, cancel := context.WithCancel(g.Ctx)
+	defer cancel()
+
+	self := g.viewpoint()
+	certain = true
+	var others []membership.Neighbour
+	g.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, g.Timeout, func(addr string, resp peer.DiscoveryResponse) {
+		answered = append(answered, addr)
+		if slices.ContainsFunc(others, func(n membership.Neighbour) bool { return n.ID == resp.Member }) {
+			return // a node can have two addresses
+		}
+
+		others = append(others, toNeighbour(resp))
+		if resumed, certain = self.ResumedPredecessor(others); resumed != nil {
+			cancel()
+		}
+	})
+	return resumed, certain, answered
 }
 
 func (g *Guard) viewpoint() membership.Viewpoint {
@@ -75,23 +90,6 @@ func (g *Guard) neighbours() (others []membership.Neighbour) {
 		others = append(others, toNeighbour(responses[name]))
 	}
 	return others
-}
-
-// formerNeighbours is like neighbours but also asks the members that a recovery has abandoned, since
-// the settings may no longer list them.
-func (g *Guard) formerNeighbours() (others []membership.Neighbour) {
-	addrs := slices.Clone(g.cfg.Dir.Identity().Abandoned)
-	for _, m := range g.ListedNodes {
-		if m.Name != g.Local.Name && !slices.Contains(addrs, m.Raft) {
-			addrs = append(addrs, m.Raft)
-		}
-	}
-
-	byID := make(map[string]membership.Neighbour) // a node can have two addresses
-	g.Port.DiscoverEach(g.Ctx, addrs, peer.DiscoveryRequest{}, g.Timeout, func(_ string, resp peer.DiscoveryResponse) {
-		byID[resp.Member] = toNeighbour(resp)
-	})
-	return slices.SortedFunc(maps.Values(byID), func(a, b membership.Neighbour) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 func toNeighbour(resp peer.DiscoveryResponse) membership.Neighbour {

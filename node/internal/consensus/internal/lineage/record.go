@@ -31,8 +31,8 @@ type Record struct {
 	rejectOnce sync.Once
 
 	mayYield atomic.Bool // see BeforeActing
-	mu       sync.Mutex  // held while BeforeActing writes
-	closed   bool
+	mu       sync.Mutex  // held while BeforeActing or yield writes
+	closed   bool        // the node has stopped or yielded, so it must not act
 }
 
 // RecordConfig configures a Record.
@@ -104,6 +104,17 @@ func (r *Record) BeforeActing() error {
 	}
 	r.mayYield.Store(false)
 	return nil
+}
+
+// yield is like Reject, but does nothing if the node has acted, as a client's write can make it do at any
+// time. Otherwise, BeforeActing fails from now on.
+func (r *Record) yield(cause error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.mayYield.Load() {
+		r.closed = true
+		r.Reject(cause)
+	}
 }
 
 // IsFenced reports whether the node's cluster has been superseded.

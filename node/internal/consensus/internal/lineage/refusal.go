@@ -116,6 +116,7 @@ func (r rejection) explain(dir string) error {
 	if r.Yielded {
 		advice = "That cluster may have acknowledged writes that this directory is missing. " +
 			"To keep them, make sure that it is running and has a leader, then move this data aside and start the node empty. " +
+			"Also restart the balancers, because any that has seen this node refuses the old cluster. " +
 			"Only if you want to discard them, stop that cluster's nodes, move their data aside, delete " + rejectionFile + " and start this node"
 	}
 

@@ -1,0 +1,101 @@
+package sim
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// awaitYield waits for the running node on host to stop because its predecessor has resumed.
+func (c *cluster) awaitYield(limit time.Duration, host int) {
+	c.t.Helper()
+	c.await(limit, nodeName(host)+" to yield", func() bool { return c.node(host).Err() != nil })
+	c.wantContains("error", c.node(host).Err().Error(), "has resumed", "refused.json", "restart the balancers")
+}
+
+// The old cluster resumes and acknowledges a write. After a power cut, the successor on n3 boots first,
+// so it finds nobody to ask.
+func TestIdleSuccessorThatBootsFirstYields(t *testing.T) {
+	t.Parallel()
+	for name, supersede := range map[string]func(c *cluster, saved []byte){
+		"recovered": func(c *cluster, _ []byte) { c.recover(2) },
+		"recovered, and lists only itself": func(c *cluster, _ []byte) {
+			c.recover(2)
+			cfg := &c.hosts[2].config
+			cfg.InitialCluster = cfg.InitialCluster[2:]
+		},
+		"restored": func(c *cluster, saved []byte) {
+			c.wipe(2)
+			_, err := recovery.Restore(c.t.Context(), c.prepareProcess(2), bytes.NewReader(saved), nil)
+			c.must(err)
+		},
+	} {
+		run(t, name, options{}, func(c *cluster) {
+			saved := c.backup(0)
+			c.kill(0, 1, 2)
+			supersede(c, saved)
+			c.start(0, 1)
+			c.put(0, "late", []byte("v"))
+			c.kill(0, 1)
+
+			c.start(2)
+			c.awaitReady(slowLimit, 2)
+			c.start(0)
+			c.awaitYield(slowLimit, 2)
+			if _, err := c.node(2).Do(c.t.Context(), engine.Write{Key: []byte("a")}); err == nil {
+				c.t.Error("the node acknowledged a write after it had yielded")
+			}
+			c.kill(2)
+
+			c.start(1)
+			c.awaitReady(slowLimit, 0, 1)
+			c.wantValue(1, "late", "v")
+			c.kill(0, 1)
+			c.mustYield(2)
+		})
+	}
+}
+
+// A client's write would make the successor final, so it must not keep serving while it waits for a dead
+// host.
+func TestIdleSuccessorYieldsWithoutWaitingForDeadHost(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{nodes: 5}, func(c *cluster) {
+		c.kill(c.initialMembers()...)
+		c.recover(0)
+		c.start(1, 2, 3)
+		c.put(1, "late", []byte("v"))
+		c.kill(1, 2, 3)
+
+		c.partition(0, 4)
+		c.start(0)
+		c.awaitReady(slowLimit, 0)
+		c.start(1)
+		c.awaitYield(500*ms, 0)
+	})
+}
+
+// The old nodes have no leader when they first answer, but elect one while the successor waits for a
+// dead host.
+func TestPredecessorThatResumesDuringCheckIsNotFenced(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{nodes: 5}, func(c *cluster) {
+		c.kill(c.initialMembers()...)
+		time.Sleep(time.Second)
+		c.recover(0)
+		c.partition(0, 4)
+		c.start(0)
+		c.awaitReady(slowLimit, 0)
+
+		c.start(1)
+		time.Sleep(100 * ms)
+		c.start(2, 3)
+		c.put(1, "late", []byte("v"))
+
+		c.awaitYield(slowLimit, 0)
+		c.wantValue(1, "late", "v")
+	})
+}
