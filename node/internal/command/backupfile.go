@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/url"
 	"os"
+	"syscall"
 
 	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
@@ -17,9 +18,9 @@ import (
 // that the cluster goes back to an older copy of its data.
 const maxSideFiles = 100
 
-// saveBackupFile writes the backup in src to path, unless that would destroy a backup that it does not
-// follow. A node that has lost its disk may be the new one's source, but so may a cluster that is now
-// in use, so it is then saved beside path, and the error says so.
+// saveBackupFile writes the backup in src to path, unless that could destroy data that it lacks. A node
+// that has lost its disk may be the new backup's source, but so may a cluster that is now in use, so it
+// is then saved beside path, and the error says so.
 func saveBackupFile(path string, src io.Reader, asJSON bool) (backup.Info, error) {
 	info, src, err := peekBackup(src)
 	if err != nil {
@@ -69,18 +70,26 @@ func replaceBackup(path string, src io.Reader, info backup.Info, asJSON bool) er
 	})
 }
 
-// checkReplaceable returns an error if the file at path may be a backup that next does not follow.
+// checkReplaceable returns an error unless the file at path is missing, empty, or a backup that next
+// follows.
 func checkReplaceable(path string, next backup.Info) error {
+	if info, err := os.Stat(path); err == nil && info.Size() == 0 {
+		return nil
+	}
+
 	old, err := readBackupInfo(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil
 	case err != nil:
 		return fmt.Errorf("cannot tell what the new backup would replace (%w)", err)
-	case old.Cluster == "", next.Follows(old):
+	case old.Cluster == "":
+		return fmt.Errorf("%s does not start with a backup's header, so it may hold data that is missing from the new backup of cluster %q with %s",
+			path, next.Cluster, formatKeyCount(next.Keys))
+	case next.Follows(old):
 		return nil
 	}
-	return fmt.Errorf("%s holds cluster %q at index %d with %s, but the new backup is of cluster %q at index %d with %s",
+	return fmt.Errorf("%s holds cluster %q at index %d with %s, and may have writes that are missing from the new backup of cluster %q at index %d with %s",
 		path, old.Cluster, old.Index, formatKeyCount(old.Keys), next.Cluster, next.Index, formatKeyCount(next.Keys))
 }
 
@@ -91,4 +100,21 @@ func readBackupInfo(path string) (backup.Info, error) {
 	}
 	defer f.Close()
 	return backup.ReadInfo(f)
+}
+
+// restrictToOwner takes away other users' access if w is a regular file, such as one that the shell has
+// created for stdout.
+func restrictToOwner(w io.Writer) error {
+	info := statWriter(w)
+	if info == nil || !info.Mode().IsRegular() || info.Mode().Perm()&^0o600 == 0 {
+		return nil
+	}
+
+	// If even the owner cannot change the mode, the file system has none, and --out would do no better.
+	err := w.(*os.File).Chmod(info.Mode().Perm() & 0o600)
+	isOurs := int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid()
+	if err == nil || isOurs || info.Mode().Perm()&0o044 == 0 {
+		return nil
+	}
+	return fmt.Errorf(`other users could read the output file, and it belongs to another user (%w); use --out FILE, or create it after "umask 077"`, err)
 }

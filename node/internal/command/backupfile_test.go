@@ -2,10 +2,12 @@ package command
 
 import (
 	"bytes"
+	"compress/gzip"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/disk/backup"
@@ -15,15 +17,19 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// backupAt returns a backup at index of the first of the clusters, which descends from the others.
-func backupAt(t *testing.T, index uint64, clusters ...string) *bytes.Buffer {
+// A history lists a cluster and its predecessors, each with the last entry that a backup has of it.
+type history []datadir.Predecessor
+
+func upTo(cluster string, index, term uint64) datadir.Predecessor {
+	return datadir.Predecessor{Cluster: cluster, Index: index, Term: term}
+}
+
+// backupOf returns a backup with history h.
+func backupOf(t *testing.T, h history) *bytes.Buffer {
 	t.Helper()
-	var lineage []datadir.Predecessor
-	for _, id := range clusters {
-		lineage = append(lineage, datadir.Predecessor{Cluster: id})
-	}
 	state := new(kv.Machine)
-	state.Advance(index, 1)
+	state.Advance(h[0].Index, h[0].Term)
+	lineage := datadir.EndedAt(h, 0, 0)
 
 	var b bytes.Buffer
 	if err := backup.Write(t.Context(), &b, lineage, state.View()); err != nil {
@@ -61,33 +67,106 @@ func TestBackupReplacesOnlyWhatItFollows(t *testing.T) {
 
 		want := make(map[string]string)
 		for _, step := range []struct {
-			name     string
-			index    uint64
-			clusters []string
-			file     string
+			name    string
+			history history
+			file    string
 		}{
-			{"first backup", 50, []string{"a"}, "f"},
-			{"idle cluster", 50, []string{"a"}, "f"},
-			{"later index", 60, []string{"a"}, "f"},
-			{"unrelated cluster", 70, []string{"x"}, "f.x"},
-			{"its next backup", 80, []string{"x"}, "f.x"},
-			{"reverted disk", 40, []string{"a"}, "f.a"},
-			{"reverted again", 30, []string{"a"}, "f.a.2"},
-			{"successor's successor", 20, []string{"c", "b", "a"}, "f"},
-			{"predecessor", 90, []string{"b", "a"}, "f.b"},
-			{"ID with a slash", 1, []string{"/y"}, "f.%2Fy"},
+			{"first backup", history{upTo("a", 50, 2)}, "f"},
+			{"idle cluster", history{upTo("a", 50, 2)}, "f"},
+			{"later index", history{upTo("a", 60, 3)}, "f"},
+			{"unrelated cluster", history{upTo("x", 70, 3)}, "f.x"},
+			{"its next backup", history{upTo("x", 80, 3)}, "f.x"},
+			{"reverted disk", history{upTo("a", 40, 2)}, "f.a"},
+			{"reverted again", history{upTo("a", 30, 2)}, "f.a.2"},
+			{"deposed leader's longer log", history{upTo("a", 65, 2)}, "f.a"},
+			{"recovery of a lagging node", history{upTo("l", 99, 4), upTo("a", 59, 3)}, "f.l"},
+			{"recovery of the deposed leader", history{upTo("d", 99, 4), upTo("a", 65, 2)}, "f.d"},
+			{"successor's successor", history{upTo("c", 75, 5), upTo("b", 70, 4), upTo("a", 60, 3)}, "f"},
+			{"predecessor", history{upTo("b", 90, 6), upTo("a", 60, 3)}, "f.b"},
+			{"ID with a slash", history{upTo("/y", 1, 1)}, "f.%2Fy"},
 		} {
-			_, err := saveBackupFile(path, backupAt(t, step.index, step.clusters...), asJSON)
+			_, err := saveBackupFile(path, backupOf(t, step.history), asJSON)
 
 			wantErr := ""
 			if step.file != "f" {
 				wantErr = filepath.Join(dir, step.file) + ". Check that the nodes' data disks are mounted"
 			}
 			checkError(t, step.name, err, wantErr)
-			want[step.file] = fmt.Sprint(step.clusters[0], "@", step.index)
+			want[step.file] = fmt.Sprint(step.history[0].Cluster, "@", step.history[0].Index)
 			if diff := cmp.Diff(want, backupsIn(t, dir)); diff != "" {
 				t.Fatalf("%s: backups (-want +got):\n%s", step.name, diff)
 			}
+		}
+	}
+}
+
+func TestBackupKeepsFileWhoseHistoryIsUnknown(t *testing.T) {
+	t.Parallel()
+	var compressed bytes.Buffer
+	zw := gzip.NewWriter(&compressed)
+	io.Copy(zw, backupOf(t, history{upTo("a", 50, 1)}))
+	zw.Close()
+
+	for name, contents := range map[string]string{
+		"compressed backup": compressed.String(),
+		"export":            `{"key":"a","value":"1"}` + "\n",
+		"newer format":      `dengine backup 2 {"cluster":"a"}` + "\n",
+		"truncated header":  `dengine backup 1 {"cluster":"a"`,
+		"text":              "notes",
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "f")
+			if err := os.WriteFile(path, []byte(contents), 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			_, err := saveBackupFile(path, backupOf(t, history{upTo("a", 60, 1)}), false)
+
+			checkError(t, "backup", err, "kept that file, and saved the new backup as "+path+".a.")
+			if got, _ := os.ReadFile(path); string(got) != contents {
+				t.Errorf("the file holds %.40q, want %.40q", got, contents)
+			}
+			if info, _ := readBackupInfo(path + ".a"); info.Index != 60 {
+				t.Errorf("index of the backup beside it = %d, want 60", info.Index)
+			}
+		})
+	}
+}
+
+func TestRedirectedBackupIsPrivate(t *testing.T) {
+	n := newSingleNode(t)
+	n.start(t)
+	mustPipeThrough(t, "", "kv", "list", "--at", n.dir) // waits for the election
+
+	for _, how := range []string{"binary", "json", "descriptor"} {
+		f, err := os.Create(filepath.Join(t.TempDir(), "file"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if err := f.Chmod(0o664); err != nil {
+			t.Fatal(err)
+		}
+
+		stdout, flag := io.Writer(f), "--format="+how
+		if how == "descriptor" {
+			stdout, flag = io.Discard, fmt.Sprint("--out=/dev/fd/", f.Fd())
+		}
+		if err := run(t.Context(), []string{"dengine-node", "backup", "--at", n.dir, flag}, stdout, new(bytes.Buffer), nil); err != nil {
+			t.Fatalf("%s: %v", how, err)
+		}
+
+		if mode := statWriter(f).Mode(); mode != 0o600 {
+			t.Errorf("%s: mode = %v, want -rw-------", how, mode)
+		}
+	}
+}
+
+func TestBackupExamplesWithPipeSetUmask(t *testing.T) {
+	t.Parallel()
+	for line := range strings.Lines(backupCommand(io.Discard).Description) {
+		if strings.Contains(line, "|") && !strings.Contains(line, "umask 077") {
+			t.Errorf("this example leaves the backup readable by others: %s", line)
 		}
 	}
 }

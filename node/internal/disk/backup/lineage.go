@@ -31,11 +31,13 @@ func (i Info) Predecessors(r Relation) ([]datadir.Predecessor, error) {
 	return nil, ErrNoRelation
 }
 
-// Follows reports whether the backup comes from the same cluster as earlier, at no lower index, or from
-// a cluster that descends from it.
+// Follows reports whether the backup's history contains earlier's. It must come from the same cluster or
+// a descendant, and have that cluster's log at least up to earlier's last entry. A longer log from a
+// lower term does not count, since it is a deposed leader's.
 func (i Info) Follows(earlier Info) bool {
-	if i.Cluster == earlier.Cluster {
-		return i.Index >= earlier.Index
+	own := datadir.Predecessor{Cluster: i.Cluster, Index: i.Index, Term: i.Term}
+	contains := func(p datadir.Predecessor) bool {
+		return p.Cluster == earlier.Cluster && p.Index >= earlier.Index && p.Term >= earlier.Term
 	}
-	return slices.ContainsFunc(i.Lineage, func(p datadir.Predecessor) bool { return p.Cluster == earlier.Cluster })
+	return contains(own) || slices.ContainsFunc(i.Lineage, contains)
 }
