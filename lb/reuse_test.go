@@ -249,18 +249,49 @@ func TestUnreadBodyDoesNotReachAnotherClient(t *testing.T) {
 	}
 }
 
-func TestRefusedBodyDoesNotReachAnotherUserOfTrustedProxy(t *testing.T) {
+// One client connection carries all the users of a proxy.
+func TestUnreadBodyDoesNotReachAnotherUserOfProxy(t *testing.T) {
 	t.Parallel()
-	cfg := serviceConfig(t, rawBackend(t, new(carelessBackend).serve))
-	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
-	bal := startBalancer(t, cfg)
+	refusals := []string{"/302", "/403", "/500"}
+	all := append([]string{"/200", "/200?streamed"}, refusals...)
+	for name, tc := range map[string]struct {
+		trusted []netip.Prefix
+		header  []string
+		paths   []string
+	}{
+		"unrecognised":    {paths: refusals},
+		"trusted":         {trusted: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, paths: all},
+		"X-Forwarded-For": {header: []string{"X-Forwarded-For", "192.0.2.1"}, paths: all},
+		"Forwarded":       {header: []string{"Forwarded", "for=192.0.2.1"}, paths: all},
+		"Via":             {header: []string{"Via", "1.1 cache"}, paths: all},
+		"X-Real-IP":       {header: []string{"X-Real-IP", "192.0.2.1"}, paths: all},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cfg := serviceConfig(t, rawBackend(t, new(carelessBackend).serve))
+			cfg.TrustedProxies = tc.trusted
+			bal := startBalancer(t, cfg)
+
+			proxy := client(t)
+			proxy.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+			for _, path := range tc.paths {
+				do(t, proxy, "POST", bal.url(path), "password", tc.header...)
+				wantOK(t, do(t, proxy, "GET", bal.url("/200"), "", tc.header...), "GET")
+			}
+		})
+	}
+}
+
+func TestProxyKeepsConnectionsThatCarriedNoBody(t *testing.T) {
+	t.Parallel()
+	var backend carelessBackend
+	bal := startBalancer(t, serviceConfig(t, rawBackend(t, backend.serve)))
 
 	proxy := client(t)
-	proxy.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	for _, path := range []string{"/302", "/403", "/500"} {
-		do(t, proxy, "POST", bal.url(path), "password")
-		wantOK(t, do(t, proxy, "GET", bal.url("/200"), ""), "GET")
+	for _, method := range []string{"GET", "POST", "GET"} {
+		wantStatus(t, do(t, proxy, method, bal.url("/404"), "", "Via", "1.1 cache"), http.StatusNotFound)
 	}
+	wantEqual(t, "backend connections", backend.opened.Load(), 1)
 }
 
 func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
@@ -271,8 +302,8 @@ func TestPrivateConnectionLastsAsLongAsItsClient(t *testing.T) {
 	conn := dial(t, bal.Addr())
 	r := bufio.NewReader(conn)
 	for range 5 {
-		write(t, conn, "POST /403 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
-		wantStatus(t, readResponse(t, r, "POST"), http.StatusForbidden)
+		write(t, conn, "POST /201 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
+		wantStatus(t, readResponse(t, r, "POST"), http.StatusCreated)
 	}
 	wantEqual(t, "backend connections", backend.opened.Load(), 1)
 

@@ -120,11 +120,14 @@ func (t *Trip) roundTrip(conn *pool.Conn) error {
 	if sendErr != nil { // the backend would parse the next request as the rest of this one
 		response.KeepAlive = false
 	}
+	if t.req.Target == Service && t.req.Client.Head.HasBody() { // no response proves that it was read
+		conn.Owner = t.req.Client.Conn()
+	}
 	if t.bodyLooksUnread() { // the backend might parse the body as further requests
 		response.KeepAlive = false
 	}
-	if t.req.Target == Service && t.req.Client.Head.HasBody() { // no response proves that it was read
-		conn.Owner = t.req.Client.Conn()
+	if conn.Owner != nil && !t.mayKeepPrivate() {
+		response.KeepAlive = false
 	}
 	if t.req.Headers.ConnectionAuth { // the next client would inherit the login
 		response.KeepAlive = false
@@ -158,10 +161,16 @@ func (t *Trip) bodyLooksUnread() bool {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodDelete, fasthttp.MethodOptions:
 		return true // these don't normally have a body (RFC 9110, section 9.3)
 	}
+	return false
+}
 
-	// A proxy's next request may be another user's. A redirect can be a refusal too, to a login page.
+// mayKeepPrivate reports whether a connection that has carried a body can serve the same client connection
+// again. It cannot if that is a proxy's, whose next request may be another user's. Not every proxy identifies
+// itself, so the connection is also closed after a refusal, which can be a redirect to a login page.
+func (t *Trip) mayKeepPrivate() bool {
 	refused := t.response.Status >= fasthttp.StatusMultipleChoices
-	return refused && t.req.Limits.Trusts(t.req.Client.Conn().Client())
+	isProxied := t.req.Limits.Trusts(t.req.Client.Conn().Client()) || t.req.Headers.MentionsProxy()
+	return !refused && !isProxied
 }
 
 // checkSequence verifies that the response matches the write's sequence number, if it has one.
