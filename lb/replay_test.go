@@ -432,11 +432,25 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	dc.withLock(func() { dc.slots = 4 }) // few enough that writes have to wait for a slot
 	bal := dc.startBalancer(t, config(dc.nodes...))
 
-	release := make(chan struct{})
-	t.Cleanup(func() { close(release) })
+	// A hung node carries on once it leads again. A slow balancer can miss the leader in between, and then has
+	// no reason to abort the writes that are stuck there, which may hold all the slots.
+	hang := func(ctx *fasthttp.RequestCtx) bool {
+		n := ctx.UserValue("node").(*fakeNode)
+		for t.Context().Err() == nil {
+			changed := n.Changed(n.Report().Epoch)
+			if !dc.hasFault(n) {
+				return false
+			}
+			select {
+			case <-changed:
+			case <-t.Context().Done():
+			}
+		}
+		return true
+	}
 	kinds := []func(*fasthttp.RequestCtx) bool{
 		hangUp,
-		func(*fasthttp.RequestCtx) bool { <-release; return true },
+		hang,
 		func(ctx *fasthttp.RequestCtx) bool {
 			ctx.Response.Header.Del("Dengine-Sequence")
 			writeError(ctx, 504, "outcome_unknown", "unknown")
@@ -514,6 +528,11 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	wantAtLeast(t, "number of write replays", s.Session.Replays, 1)
 	wantAtLeast(t, "aborted connections", s.Session.AbortedConnections, 1)
 	t.Logf("session status: %+v", s.Session)
+}
+
+func (dc *dedupCluster) hasFault(n *fakeNode) (ok bool) {
+	dc.withLock(func() { ok = dc.faults[n.id].before != nil || dc.faults[n.id].after != nil })
+	return ok
 }
 
 // A write that is silently lost is replayed without causing errors for any client.
