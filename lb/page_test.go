@@ -82,6 +82,7 @@ type pageUpdate struct {
 	}
 	Events []struct{ Kind, Node, From string }
 	Sample *struct{ Reads, Writes, Held, Errors, Abandoned int }
+	Slow   []struct{ Path string }
 }
 
 // watchPage subscribes to the live page's event stream and returns a function that blocks until the

@@ -75,6 +75,7 @@ type Page struct {
 	server     *httpserver.Server // serves HTTP clients
 	TCPProxy   *tcpproxy.Server   // serves clients in TCP mode; must be set before calling Run
 	HTTPS      bool               // clients must use TLS; must be set before calling Run
+	HasTokens  bool               // the balancer has a tokens file; must be set before calling Run
 	version    string
 	started    time.Time
 	clientAddr string
@@ -178,6 +179,7 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 	p.current = cur
 
 	if len(p.viewers) > 0 && (takeSample || cur.differsFrom(prev)) {
+		cur.Slow = p.forViewers(cur.Slow)
 		f := encodeFrame("message", cur)
 		for viewer := range p.viewers {
 			viewer.send(f)

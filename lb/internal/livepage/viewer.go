@@ -84,7 +84,7 @@ func (p *Page) addViewer(v *viewer) bool {
 		TCP:     p.TCPProxy != nil,
 		Samples: p.history.samples,
 		Events:  p.history.events,
-		Slow:    p.history.slow,
+		Slow:    p.forViewers(p.history.slow),
 	}
 	v.frames <- append(encodeFrame("history", msg), encodeFrame("message", cur)...)
 	p.viewers[v] = struct{}{}
