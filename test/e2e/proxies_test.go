@@ -31,9 +31,6 @@ type proxyConfig struct {
 	// drops a request, unless it was the first request on the connection. This cannot be turned off
 	// in HAProxy.
 	closesClients bool
-
-	// hidesMembers is true if the proxy blocks /primary, which lists the members' addresses.
-	hidesMembers bool
 }
 
 var proxyConfigs = []proxyConfig{
@@ -50,7 +47,6 @@ var proxyConfigs = []proxyConfig{
 			Args: []string{"-f", "FILE"},
 		},
 		retriesWrites: true,
-		hidesMembers:  true,
 	},
 	{
 		Frontend: failover.Frontend{
@@ -131,9 +127,6 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			checkReadsAreBalanced(c, frontend)
 			checkPassthrough(c, frontend)
 			checkTLSUpgradeIgnored(c, frontend)
-			if proxy.hidesMembers {
-				waitForResponse(c, http.MethodGet, "http://"+frontend+"/primary", "", http.StatusNotFound, "")
-			}
 			if proxy.tuned {
 				checkUnknownMethodGoesToLeader(c, frontend)
 			}

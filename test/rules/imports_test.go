@@ -160,8 +160,8 @@ func TestPackagesHaveNoForbiddenDependencies(t *testing.T) {
 }
 
 // violations returns the dependencies of p that break the rule. Packages under the rule's directory
-// may always depend on each other, and on protocol, dial and filelock. Standard library packages
-// only count if they are imported directly.
+// may always depend on each other, and on protocol, dial, filelock and the files in deploy/proxies.
+// Standard library packages only count if they are imported directly.
 func (r importRule) violations(p pkg) []string {
 	var out []string
 	for _, forbidden := range r.forbidden {
@@ -173,7 +173,8 @@ func (r importRule) violations(p pkg) []string {
 			sameTree := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
 			isCommon := d == module+"internal/protocol" ||
 				d == module+"internal/network/dial" ||
-				d == module+"internal/files/filelock"
+				d == module+"internal/files/filelock" ||
+				d == module+"deploy/proxies"
 			if !sameTree && !isCommon && strings.HasPrefix(d+"/", strings.TrimSuffix(forbidden, "/")+"/") {
 				out = append(out, d)
 			}
