@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/launcher/internal/control"
 )
 
@@ -139,7 +140,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 			}
 
 			text := frame.String()
-			if isTerminal(out) {
+			if program.IsTerminal(out) {
 				text = prefix + overwrite(text)
 			}
 			if _, err := io.WriteString(out, text); err != nil {

@@ -4,11 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"github.com/fatih/color"
 )
@@ -86,19 +86,5 @@ func overwrite(text string) string {
 	return home + strings.ReplaceAll(text, "\n", clearLine+"\n") + clearBelow
 }
 
-// isTerminal reports whether out is a terminal, or has a File method that returns one.
-func isTerminal(out io.Writer) bool {
-	if wrapper, ok := out.(interface{ File() *os.File }); ok {
-		out = wrapper.File() // if this is nil, Stat fails
-	}
-
-	f, ok := out.(*os.File)
-	if !ok {
-		return false
-	}
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
-}
-
 // useColour reports whether out is a terminal, unless NO_COLOR is set.
-func useColour(out io.Writer) bool { return isTerminal(out) && !color.NoColor }
+func useColour(out io.Writer) bool { return program.IsTerminal(out) && !color.NoColor }

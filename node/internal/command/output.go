@@ -10,7 +10,7 @@ import (
 	"strconv"
 
 	"github.com/dengine/dengine/internal/files/durable"
-	"github.com/mattn/go-isatty"
+	"github.com/dengine/dengine/internal/program"
 	"golang.org/x/sys/unix"
 )
 
@@ -93,10 +93,7 @@ func (o output) writesTo(w io.Writer) bool {
 	return o.stream == w || os.SameFile(statWriter(o.stream), statWriter(w))
 }
 
-func (o output) isTerminal() bool {
-	f, ok := o.stream.(*os.File)
-	return ok && isatty.IsTerminal(f.Fd())
-}
+func (o output) isTerminal() bool { return program.IsTerminal(o.stream) }
 
 // hasContents reports whether o is a stream into a regular file that already contains something.
 func (o output) hasContents() bool {
