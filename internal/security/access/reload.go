@@ -29,7 +29,7 @@ const (
 // fileState is what Tokens remembers from one read of the file to the next.
 type fileState struct {
 	mu       sync.Mutex
-	isStatic bool // it is only read once, because of Settings.StaticTokens or because it is a pipe or a device
+	isStatic bool // it is only read once, because of Settings.StaticTokens
 	text     string
 	parsed   parsedFile // from text
 	parseErr error
@@ -55,28 +55,26 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	if err := t.Reload(); err != nil {
 		return nil, err
 	}
-	if info, err := os.Stat(path); err == nil {
-		t.file.isStatic = !info.Mode().IsRegular()
-	}
 	return t, nil
 }
 
-// openTokens opens the tokens file that settings specify. It refuses one whose edits we would miss: a mount
-// keeps showing the old file once an editor has replaced it, so a revoked token would keep working.
+// openTokens opens the tokens file that settings specify. Unless it is static, it refuses one whose edits we
+// would miss.
 //
 // This is only checked at startup. Rejecting all tokens once the file has been replaced would turn an
 // ordinary edit into an outage.
 func openTokens(settings Settings, now func() time.Time, log *zap.Logger) (*Tokens, error) {
+	if !settings.StaticTokens {
+		if err := checkEditable(settings.Tokens); err != nil {
+			return nil, err
+		}
+	}
+
 	t, err := Open(settings.Tokens, now, log)
 	if err != nil {
 		return nil, err
 	}
-
-	t.file.isStatic = t.file.isStatic || settings.StaticTokens
-	if !t.file.isStatic && isMountPoint(t.path) {
-		return nil, fmt.Errorf("tokens: %s is mounted on its own, so edits may never arrive and a revoked token would keep working; "+
-			"mount its directory instead, or set static-tokens and restart after every change", t.path)
-	}
+	t.file.isStatic = settings.StaticTokens
 	return t, nil
 }
 

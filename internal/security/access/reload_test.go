@@ -21,10 +21,10 @@ const revocationTime = 10 * time.Second
 
 const twoTokens = "kept SECRET(kept) read:shop/\nrevoked SECRET(revoked) read:shop/\n"
 
-// watchTokens loads the tokens file at path and keeps reloading it, as a node does.
-func watchTokens(t *testing.T, path string) *access.Tokens {
+// watchTokens loads the tokens file and keeps reloading it, as a node does.
+func watchTokens(t *testing.T, settings access.Settings) *access.Tokens {
 	t.Helper()
-	s, err := access.OpenSecurity(access.Settings{Tokens: path}, time.Now, zap.NewNop())
+	s, err := access.OpenSecurity(settings, time.Now, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func watchNewFile(t *testing.T, text string) (tokens *access.Tokens, file string
 	t.Helper()
 	file = filepath.Join(t.TempDir(), "tokens")
 	writeTokens(t, file, text)
-	return watchTokens(t, file), file
+	return watchTokens(t, access.Settings{Tokens: file}), file
 }
 
 // advance moves virtual time forward and waits for any reload that is then due.
@@ -171,7 +171,7 @@ func TestTokensFromPipeStayInEffect(t *testing.T) {
 	w.Close()
 
 	synctest.Test(t, func(t *testing.T) {
-		tokens := watchTokens(t, fmt.Sprintf("/dev/fd/%d", r.Fd()))
+		tokens := watchTokens(t, access.Settings{Tokens: fmt.Sprintf("/dev/fd/%d", r.Fd()), StaticTokens: true})
 		advance(time.Minute)
 		if !canRead(tokens, "kept", "a") {
 			t.Error("the token has stopped working")
