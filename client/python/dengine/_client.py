@@ -17,7 +17,8 @@ from ._errors import Unavailable
 from ._lease import Lease
 from ._lock import Lock, Registration
 from ._stop import Stop, Stopped
-from ._values import Data, Duration, Item, encode_range, to_bytes, to_int, to_item, to_key, to_limit, to_seconds, to_timeout
+from ._values import (UNCONDITIONAL, Data, Duration, Item, encode_range, to_bytes, to_etag, to_item, to_key, to_limit, to_seconds,
+                      to_timeout)
 from ._watch import Watch
 from ._writes import transact
 
@@ -78,15 +79,15 @@ class Client:
             raise TypeError(f"keys is {type(keys).__name__}: want a list of keys")
         return self._cluster.read(keys, Limits(), self._consistency)
 
-    def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None,
+    def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | UNCONDITIONAL = UNCONDITIONAL,
             if_absent: bool = False) -> int:
         """Stores a value and returns its ETag.
 
         The key expires after ttl, which must be at least a second, or never if ttl is None or 0. If etag is
-        given, the key must have that ETag. If etag is 0 or if_absent is true, the key must not exist. An
-        etag of None means no condition at all. See txn() for possible errors.
+        given, the key must have that ETag. If etag is 0 or if_absent is true, the key must not exist. See
+        txn() for possible errors.
         """
-        checks: builtins.list[dict[str, Any]] = [] if etag is None else [{"key": key, "etag": etag}]
+        checks: builtins.list[dict[str, Any]] = [] if etag is UNCONDITIONAL else [{"key": key, "etag": etag}]
         if if_absent:
             checks.append({"key": key, "exists": False})
         return self.txn([{"put": key, "value": value, "ttl": ttl}], *checks)[0]["etag"]
@@ -100,9 +101,9 @@ class Client:
         """
         return self.txn([{"add": key, "by": by, "ttl": ttl}])[0]["value"]
 
-    def delete(self, key: Data, etag: int | None = None) -> None:
+    def delete(self, key: Data, etag: int | UNCONDITIONAL = UNCONDITIONAL) -> None:
         """Removes a key if it exists. If etag is given, the key must have that ETag. See txn() for errors."""
-        checks = [] if etag is None else [{"key": key, "etag": etag}]
+        checks = [] if etag is UNCONDITIONAL else [{"key": key, "etag": etag}]
         self.txn([{"delete": key}], *checks)
 
     def delete_prefix(self, prefix: Data) -> int:
@@ -184,7 +185,7 @@ class Client:
             raise ValueError("the key is empty; keys must be at least one byte long")
 
         limits = Limits(retry_forever=True, stop=Stop(time.monotonic() + seconds))
-        etag = to_int(etag, "etag")
+        etag = to_etag(etag)
 
         # When a poll is cut short, we can't tell a hung server from an unchanged key. Start with a plain read if
         # the timeout is short, or if the caller's own timeout may have interrupted the last poll.

@@ -12,6 +12,9 @@ from urllib.parse import urlencode
 Data = Union[str, bytes, bytearray, memoryview]
 Duration = Union[float, datetime.timedelta]
 
+# The default for etag. None would let "item.etag if item else None" drop the condition unnoticed.
+UNCONDITIONAL = sentinel("UNCONDITIONAL")
+
 _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch")
 _RESULT_FIELDS = {"put_base64": ["etag"], "add_base64": ["value"], "delete_prefix_base64": ["deleted"]}
 
@@ -85,6 +88,12 @@ def to_int(number: int, name: str) -> int:
     return number
 
 
+def to_etag(etag: int) -> int:
+    if etag is None:
+        raise TypeError("etag is None: want int; use etag=0 for a key that does not exist")
+    return to_int(etag, "etag")
+
+
 def to_limit(limit: int | None) -> float:
     if limit is None:
         return math.inf
@@ -108,7 +117,7 @@ def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
             encoded["delete_prefix_base64"] = ""
         elif name in _BYTE_FIELDS:
             encoded[name + "_base64"] = to_base64(value, "value" if name == "value" else "key")
-        elif name == "etag" and to_int(value, name) == 0:
+        elif name == "etag" and to_etag(value) == 0:
             encoded["exists"] = False
         elif name == "etag":
             encoded[name] = str(value)

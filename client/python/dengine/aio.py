@@ -35,7 +35,7 @@ from ._cluster import DEFAULT_TIMEOUT
 from ._errors import Unavailable
 from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
-from ._values import Data, Duration, Item, encode_range, to_bytes, to_limit, to_seconds, to_timeout
+from ._values import UNCONDITIONAL, Data, Duration, Item, encode_range, to_bytes, to_limit, to_seconds, to_timeout
 
 __all__ = ["Client", "Lock", "Watch"]
 
@@ -83,7 +83,7 @@ class Client:
         """Reads up to 1,000 keys from a consistent snapshot."""
         return await self._run(lambda: self._db.get_many(keys))
 
-    async def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None,
+    async def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | UNCONDITIONAL = UNCONDITIONAL,
                   if_absent: bool = False) -> int:
         """Stores a value and returns its ETag."""
         return await self._run(lambda: self._db.put(key, value, ttl, etag, if_absent))
@@ -92,7 +92,7 @@ class Client:
         """Adds to a key's decimal value and returns the sum."""
         return await self._run(lambda: self._db.add(key, by, ttl))
 
-    async def delete(self, key: Data, etag: int | None = None) -> None:
+    async def delete(self, key: Data, etag: int | UNCONDITIONAL = UNCONDITIONAL) -> None:
         """Removes a key if it exists."""
         await self._run(lambda: self._db.delete(key, etag))
 
