@@ -38,7 +38,7 @@ func TestKeysCanBeImportedFromEtcd(t *testing.T) {
 		got[item.Key] = item.Value
 	}
 
-	want := map[string]string{"/a": "hello", "binary\xff": "\x00\xfe\n", "empty": "", "leased": "1"}
+	want := map[string]string{"/a": "hello", "binary\xff": "\x00\xfe\n", "empty": ""} // but not "leased"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("imported keys (-want +got):\n%s", diff)
 	}
