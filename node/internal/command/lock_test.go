@@ -56,18 +56,15 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 	harness.DefaultSignals(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGKILL} {
 		holder := start(t, c.URL, "lock", "--ttl", "1h", signal.String(), "--", "sh", "-c",
-			"trap 'echo cleaned; exit 9' TERM; sh -c 'echo $$; exec sleep 100' & wait")
+			"trap 'echo cleaned; exit 9' TERM; echo $$; sh -c 'echo $$; exec sleep 100' & wait")
+		command, _ := strconv.Atoi(holder.line())
 		child, _ := strconv.Atoi(holder.line())
-		group, err := syscall.Getpgid(child)
-		if err != nil {
-			t.Fatalf("Getpgid(%d): %v", child, err)
-		}
-		if group <= 1 {
-			t.Fatalf("Getpgid(%d) = %d, want a group ID above 1", child, group)
+		if command <= 1 {
+			t.Fatalf("the command's PID = %d, want one above 1", command)
 		}
 
 		if signal == syscall.SIGQUIT {
-			_ = syscall.Kill(group, syscall.SIGSTOP)
+			_ = syscall.Kill(command, syscall.SIGSTOP)
 		}
 		_ = holder.cmd.Process.Signal(signal)
 
@@ -110,7 +107,7 @@ func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "get", "locks/twice").wantExit(2, "")
 }
 
-// timeout(1) makes itself a process group leader, so it would leave any other group that we put it in.
+// timeout(1) makes itself a process group leader, so it leaves the group that we put it in.
 func testLockCommandCallsSetpgid(t *testing.T, c *nodetest.Cluster) {
 	if _, err := harness.LookPath("timeout"); err != nil {
 		harness.Skip(t, err)

@@ -31,6 +31,10 @@ func TestLockFollowsWholeJob(t *testing.T) {
 		"a signal to the parent stops the job":         testLockSignalFromCommand,
 		"signals reach another session":                testLockSignalsOtherSession,
 		"another session dies with the guard":          testLockGuardKilledWithOtherSession,
+		"setsid as the command keeps the lock":         testLockHoldsForSetsid,
+		"it waits for an orphan in another session":    testLockWaitsForOrphanInOtherSession,
+		"su does not cut the grace period short":       testLockSparesSu,
+		"a nested job in its own session is killed":    testLockKillsNestedSession,
 		"it survives the loss of its program file":     testLockProgramReplaced,
 		"a daemon is left alone":                       testLockLeavesDaemon,
 		"it does not wait for its own filter":          testLockIgnoresInheritedChild,
@@ -131,6 +135,61 @@ func testLockGuardKilledWithOtherSession(t *testing.T, c *nodetest.Cluster) {
 	if harness.Alive(worker) {
 		t.Error("the worker is still running after the lock was released")
 	}
+}
+
+// setsid forks and exits if it leads a process group, which would lose the job's exit status too.
+func testLockHoldsForSetsid(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "lock", "--ttl", "1h", "setsid", "--", "setsid", "sh", "-c", "exit 7").wantExit(7, "")
+
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "setsid", "--", "setsid", "sh", "-c", "echo $$; exec sleep 100 >&- 2>&-")
+	worker := holder.pid()
+	start(t, c.URL, "lock", "setsid", "--", "echo", "overlap").wantExit(75, "")
+
+	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+	holder.wantExit(143, "")
+	if harness.Alive(worker) {
+		t.Error("the worker is still running after the lock was released")
+	}
+}
+
+// This leaves the same processes as "su -c 'job &'", and doesn't need root.
+func testLockWaitsForOrphanInOtherSession(t *testing.T, c *nodetest.Cluster) {
+	var stderr harness.Buffer
+	holder := startWithStderr(t, c.URL, &stderr, "lock", "--ttl", "1h", "orphan", "--",
+		"setsid", "-w", "sh", "-c", `exec 3<&0; cat <&3 & echo $!`)
+	notice := fmt.Sprintf("cat (pid %d)", holder.pid())
+	harness.Until(t, "lock to name "+notice, func() bool { return strings.Contains(stderr.String(), notice) })
+	start(t, c.URL, "lock", "orphan", "--", "echo", "overlap").wantExit(75, "")
+
+	holder.stdin.Close()
+	holder.wantExit(0, "")
+}
+
+// If su receives SIGTERM, it kills its child two seconds later.
+func testLockSparesSu(t *testing.T, c *nodetest.Cluster) {
+	if _, err := harness.LookPath("su"); err != nil {
+		harness.Skip(t, err)
+	}
+	if os.Geteuid() != 0 {
+		harness.Skip(t, "su only runs without a password as root")
+	}
+
+	const worker = `trap 'sleep 3; echo cleaned up; exit 7' TERM; sh -c 'echo $$; exec sleep 100' & wait`
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "su", "--", "su", "root", "-s", "/bin/sh", "-c", worker)
+	holder.pid()
+
+	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+	holder.wantExit(7, "cleaned up\n")
+}
+
+// To the outer lock, the inner command looks like a daemon that the inner guard has adopted.
+func testLockKillsNestedSession(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "outer session", "--", os.Args[0], "lock", "--ttl", "1h", "inner session", "--",
+		"setsid", "sh", "-c", `sh -c 'echo $$; exec sleep 100' & wait`)
+	worker := holder.pid()
+
+	_ = holder.cmd.Process.Kill()
+	harness.Until(t, "the worker to exit", func() bool { return !harness.Alive(worker) })
 }
 
 func testLockProgramReplaced(t *testing.T, c *nodetest.Cluster) {

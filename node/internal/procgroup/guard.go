@@ -41,15 +41,16 @@ func Guard(args []string) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	path := args[2]
-	pid, err := syscall.ForkExec(path, args[3:], &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: commandAttr()})
+	pid, pgid, err := startCommand(path, args[3:])
 	if err != nil {
 		send(report{StartError: fmt.Sprintf("%s: %v", path, err)})
 		return nil
 	}
 
-	send(report{PID: pid})
-	job := newTree(os.Getpid(), pid)
+	job := newTree(os.Getpid(), pgid)
 	job.command = pid
+	job.state.Group = pgid
+	send(job.state)
 	job.supervise(requests, send)
 	return nil
 }

@@ -1,14 +1,16 @@
 // Package procgroup runs a job that cannot outlive the current process. It is used by "dengine-node
 // lock", which needs to know when a command and its background work have ended.
 //
-// A job consists of a command and all of its descendants, except for daemons, which are in another
-// session and whose parent has exited. On systems other than Linux, it only includes the command's
-// process group.
+// A job consists of a command and all of its descendants, except for daemons. A daemon is an orphan that
+// leads its own session, along with its descendants. One that forks again after setsid(2) looks just like
+// the work that "su -c 'job &'" leaves behind, so it stays part of the job. On systems other than Linux,
+// the job only includes the command's process group.
 //
 // The lock is held until the whole job has exited, because a shell doesn't wait for filters such as
 // ">(gzip >file)". A process group would be too narrow, since timeout(1) and shells with job
 // control create their own. So would a session, since "su -c" runs its command in a new one. A signal
-// can kill su first, so the sessions that the job has at that moment stay part of it.
+// can turn a session's leader into an orphan, so the sessions that the job has at that moment stay part
+// of it.
 //
 // A guard process is the command's parent. It is a second instance of the same binary, because the
 // container image has no shell. As a subreaper, it adopts the job's orphans, so its descendants in
@@ -22,7 +24,7 @@
 // There is a single shutdown path (runLocked): send SIGTERM to the job, send SIGKILL after a grace
 // period, and release the lock once no process is left. The lock is renewed throughout.
 //
-// The command is its own process group leader. This keeps a terminal's signals from reaching it
+// The command runs in a separate process group. This keeps a terminal's signals from reaching it
 // before "lock" has decided what to do.
 //
 // Terminal access never suspends "lock" or its command. Otherwise the terminal would suspend "lock"
@@ -52,7 +54,7 @@ import (
 // A report is the state of a job. The guard sends one whenever that state changes.
 type report struct {
 	StartError string
-	PID        int  // the command's, and therefore the ID of its process group
+	Group      int  // the process group that the command was started in
 	Exited     bool // the command itself has exited
 	Result     Result
 	Done       bool // no process is left
@@ -103,7 +105,7 @@ func Start(cmd *exec.Cmd, guardArg string) (*Job, error) {
 		return nil, fmt.Errorf("the guard process exited: %v", cmd.ProcessState)
 	}
 
-	j.pgid = j.last.PID
+	j.pgid = j.last.Group
 	go func() {
 		defer close(j.done)
 		defer requests.Close()
@@ -176,7 +178,7 @@ func (j *Job) follow(reports *json.Decoder) {
 
 // killOrphans kills whatever a dead guard has left behind, and waits for it to exit.
 func (j *Job) killOrphans() {
-	orphans := newTree(os.Getpid(), j.last.PID)
+	orphans := newTree(os.Getpid(), j.pgid)
 	orphans.spared = syscall.Getpgrp()
 	if !j.last.Exited {
 		all, _ := proctable.List()

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// commandAttr returns the process attributes for the command. Pdeathsig ensures that the command is
-// killed even if both the guard and its parent die.
-func commandAttr() *syscall.SysProcAttr {
-	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+// commandAttr returns the process attributes for a command that joins the process group pgid, or leads a new
+// one if that is 0. Pdeathsig ensures that it is killed even if both the guard and its parent die.
+func commandAttr(pgid int) *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Setpgid: true, Pgid: pgid, Pdeathsig: syscall.SIGKILL}
 }
 
 // adoptOrphans makes this process a subreaper, so that a process remains our descendant when its parent

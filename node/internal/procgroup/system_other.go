@@ -4,8 +4,11 @@ package procgroup
 
 import "syscall"
 
-// commandAttr returns the process attributes for the command.
-func commandAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
+// commandAttr returns the process attributes for a command that joins the process group pgid, or leads a new
+// one if that is 0.
+func commandAttr(pgid int) *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Setpgid: true, Pgid: pgid}
+}
 
 // adoptOrphans is a no-op because only Linux has subreapers.
 func adoptOrphans() {}

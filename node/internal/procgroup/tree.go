@@ -47,8 +47,15 @@ func (t *tree) members(all []proctable.Process) (procs []proctable.Process, sess
 
 	sessions = maps.Clone(t.sessions)
 	guards := guardsIn(related)
+	hasLeader := make(map[int]bool)
+	for _, p := range related {
+		hasLeader[p.Session] = hasLeader[p.Session] || p.PID == p.Session
+	}
+
 	procs = proctable.Select(related, func(p proctable.Process, parentBelongs bool) bool {
-		if parentBelongs && !guards[p.Parent] { // a nested lock's guard also adopts daemons
+		// An orphan in a session that still has its leader shares the leader's fate.
+		adopted := p.Parent == t.root || (parentBelongs && guards[p.Parent]) // a nested lock's guard adopts orphans too
+		if p.PID == t.command || (parentBelongs && !adopted) || (adopted && !hasLeader[p.Session]) {
 			sessions[p.Session] = true
 		}
 		return sessions[p.Session]
@@ -78,7 +85,7 @@ func (t *tree) supervise(requests <-chan struct{}, send func(report)) {
 	for t.running(send) {
 		killing := requests == nil
 		if killing {
-			t.signal(syscall.SIGKILL) // repeatedly, since a process may have forked since we listed it
+			t.kill(interval == maxPollInterval) // repeatedly, since a process may have forked since we listed it
 		}
 
 		var poll <-chan time.Time
@@ -95,7 +102,7 @@ func (t *tree) supervise(requests <-chan struct{}, send func(report)) {
 				t.state.Result.CutShort = true
 			}
 			if ok {
-				t.signal(syscall.SIGTERM, syscall.SIGCONT)
+				t.terminate()
 			} else {
 				requests, interval = nil, minPollInterval
 			}
@@ -146,51 +153,11 @@ func (t *tree) reap(send func(report)) (reaped, hasChildren bool) {
 		}
 
 		t.command = 0
-		t.state = report{PID: pid, Exited: true, Result: Result{Status: status.ExitStatus()}}
+		t.state.Exited = true
+		t.state.Result.Status = status.ExitStatus()
 		if status.Signaled() {
 			t.state.Result.Status = 128 + int(status.Signal())
 		}
 		send(t.state)
 	}
-}
-
-// signal sends the signals to each process of the job.
-func (t *tree) signal(signals ...syscall.Signal) {
-	// List them before any signal. That spares what they start in order to clean up, and a parent that has
-	// exited no longer ties its children's session to the job.
-	all, _ := proctable.List()
-	procs, sessions := t.members(all)
-	t.sessions = sessions
-
-	if signals[0] != syscall.SIGKILL {
-		procs = withoutNestedJobs(procs)
-	}
-	procs = slices.DeleteFunc(procs, func(p proctable.Process) bool { return t.pgid != 0 && p.Group == t.pgid })
-
-	for _, sig := range signals {
-		_ = t.signalGroup(sig)
-		for _, p := range procs {
-			_ = syscall.Kill(p.PID, sig) // it may have exited, or belong to another user
-		}
-	}
-}
-
-// withoutNestedJobs removes any guards and their descendants from procs. Their own lock passes a signal
-// on to them, and a second one would interrupt their cleanup.
-func withoutNestedJobs(procs []proctable.Process) []proctable.Process {
-	nested := proctable.Select(procs, func(p proctable.Process, parentBelongs bool) bool { return parentBelongs || p.Name == guardName })
-	return slices.DeleteFunc(procs, func(p proctable.Process) bool { return slices.Contains(nested, p) })
-}
-
-// signalGroup sends sig to the command's process group, unless that has been found empty.
-func (t *tree) signalGroup(sig syscall.Signal) error {
-	if t.pgid == 0 {
-		return syscall.ESRCH
-	}
-
-	err := syscall.Kill(-t.pgid, sig)
-	if errors.Is(err, syscall.ESRCH) {
-		t.pgid = 0
-	}
-	return err
 }

@@ -32,6 +32,8 @@ func TestJobIncludesOtherSessionsButNotDaemons(t *testing.T) {
 		{PID: 13, Name: "zombie", Parent: 12, Session: 12, Exited: true},
 		{PID: 20, Name: "daemon", Parent: root, Session: 20},
 		{PID: 21, Name: "daemon's child", Parent: 20, Session: 21},
+		{PID: 22, Name: "orphan in the daemon's session", Parent: root, Session: 20},
+		{PID: 25, Name: "left behind by su", Parent: root, Session: 24},
 		{PID: 30, Name: "nested lock", Parent: 10, Session: session},
 		{PID: 31, Name: guardName, Parent: 30, Session: session},
 		{PID: 32, Name: "nested command", Parent: 31, Session: session},
@@ -46,7 +48,7 @@ func TestJobIncludesOtherSessionsButNotDaemons(t *testing.T) {
 		got = append(got, p.Name)
 	}
 
-	want := []string{"orphan in su's session", "command", "su", "under su", "nested lock", guardName, "nested command"}
+	want := []string{"orphan in su's session", "command", "su", "under su", "left behind by su", "nested lock", guardName, "nested command"}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("members (-want +got):\n%s", diff)
 	}
