@@ -4,32 +4,26 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/dengine/dengine/node/internal/kv"
 )
 
 func TestLeaderAllowsEarlyReplacementOnlyWhenItIsSafe(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		peerFormat uint64
-		timeout    time.Duration
-		oldLease   time.Duration
-		want       leaseMode
+		timeout  time.Duration
+		oldLease time.Duration
+		want     leaseMode
 	}{
-		"quiet network":                {kv.Format8, MinLeaderTimeout, 0, modeReplaceable},
-		"longest timeout":              {kv.Format8, time.Second, 0, modeFirm},
-		"old lease":                    {kv.Format8, MinLeaderTimeout, time.Minute, modeWaiting},
-		"peer runs 0.2.0":              {kv.Format8 - 1, MinLeaderTimeout, 0, modeFirm},
-		"peer runs 0.2.0 in old lease": {kv.Format8 - 1, MinLeaderTimeout, time.Minute, modeFirm},
+		"quiet network":   {MinLeaderTimeout, 0, modeReplaceable},
+		"longest timeout": {time.Second, 0, modeFirm},
+		"old lease":       {MinLeaderTimeout, time.Minute, modeWaiting},
 	} {
 		tr := &Transport{cfg: Config{
 			PeerProgress: NewPeerProgress(), HeartbeatTimeout: time.Second, MayBeReplacedEarly: func() bool { return true },
 		}}
-		tr.cfg.PeerProgress.RecordHandshake("b", tc.peerFormat, 0)
 		tr.inherited.term = 2
 		tr.inherited.end = time.Now().Add(tc.oldLease)
 
-		if got := tr.modeFor("b", 2, tc.timeout); got != tc.want {
+		if got := tr.modeFor(2, tc.timeout); got != tc.want {
 			t.Errorf("%s: mode = %d, want %d", name, got, tc.want)
 		}
 	}
