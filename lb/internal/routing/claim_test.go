@@ -2,10 +2,8 @@ package routing
 
 import (
 	"context"
-	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,21 +12,6 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
-
-// play feeds r the result of a health check, such as "a=primary".
-func (r *Registry) play(event string) {
-	observations := map[string]healthcheck.Observation{
-		"primary":  {Up: true, Report: healthcheck.Report{Primary: true, Ready: true}},
-		"replica":  {Up: true, Report: healthcheck.Report{Replica: true, Following: true, Ready: true}},
-		"follower": {Up: true, Report: healthcheck.Report{Replica: true, Ready: true}}, // the replica path does not exist
-		"neither":  {Err: healthcheck.NoRoleError("503")},
-		"refused":  {Err: syscall.ECONNREFUSED},
-		"reset":    {Err: syscall.ECONNRESET},
-		"silent":   {Err: os.ErrDeadlineExceeded},
-	}
-	backend, state, _ := strings.Cut(event, "=")
-	r.observe(r.backends[backend[0]-'a'], nil, observations[state])
-}
 
 // Each history lists the results of health checks, after which b must be the leader.
 func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {

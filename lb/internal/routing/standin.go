@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 	"time"
-
-	"github.com/dengine/dengine/healthcheck"
 )
 
 // Some services' replicas forward writes to their leader, so one of them can stand in while we cannot
@@ -75,12 +73,9 @@ func (r *Registry) startStandInChecks(be *Backend) {
 	addr, checks := r.checksFor(be)
 
 	r.wg.Go(func() {
-		prober := healthcheck.NewProber(addr, checks)
-		defer prober.Close()
-
 		for ctx.Err() == nil {
 			delay := checks.Interval
-			if !r.observeStandIn(ctx, be, prober.CheckStandIn(ctx)) {
+			if !r.observeStandIn(ctx, be, r.prober.checkStandIn(ctx, be, addr, checks)) {
 				delay = standInDelay
 				r.CheckNow(be) // it may be the new leader
 			}

@@ -1,13 +1,10 @@
 package routing
 
 import (
-	"net/http"
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/security/access"
-	"github.com/valyala/fasthttp"
 )
 
 // Only the nodes check clients' tokens. A balancer with a tokens file therefore takes a node
@@ -92,7 +89,7 @@ func (r *Registry) protectionOf(be *Backend) protection {
 		probe.running = true
 		probe.started = time.Now()
 		r.wg.Go(func() {
-			result := r.askProtection(be)
+			result := r.prober.askProtection(r.ctx, be)
 
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -106,23 +103,6 @@ func (r *Registry) protectionOf(be *Backend) protection {
 		})
 	}
 	return probe.result
-}
-
-// askProtection reads a key with a token that cannot exist. Any tokens file rejects that, whatever it
-// grants to anonymous clients.
-func (r *Registry) askProtection(be *Backend) protection {
-	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathKey+"dengine-lb-token-check?consistency=eventual")
-	request.Set(fasthttp.HeaderAuthorization, "Bearer dengine-lb-token-check")
-
-	switch resp, err := roundTripOnce(r.ctx, be, request, be.Timeouts.Raise(portCheckTimeout)); {
-	case err != nil:
-		return protectionUnknown
-	case resp.Status == http.StatusUnauthorized:
-		return protectionTokens
-	case resp.Code() == "kv_closed":
-		return protectionKVClosed
-	}
-	return protectionNone
 }
 
 // UnprotectedReason returns an explanation if reads, or else writes, have nowhere to go because of a
