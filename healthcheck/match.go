@@ -16,7 +16,7 @@ var errIncomplete = errors.New("no line matched, but the body is incomplete")
 
 // match returns resp, marked as failed if it has a successful status but one of the patterns matches
 // none of its lines.
-func match(resp response, patterns []string) (_ response, err error) {
+func match(resp response, patterns []*regexp.Regexp) (_ response, err error) {
 	if resp.isSuccess() {
 		resp.objection, err = findMismatch(patterns, resp.body, resp.cut)
 	}
@@ -25,13 +25,8 @@ func match(resp response, patterns []string) (_ response, err error) {
 
 // findMismatch describes the first pattern that matches no line of body, or returns "" if there is none.
 // cut is the reason that body is incomplete, if it is.
-func findMismatch(patterns []string, body []byte, cut error) (string, error) {
-	compiled, err := compile(patterns)
-	if err != nil {
-		return "", err
-	}
-
-	for _, re := range compiled {
+func findMismatch(patterns []*regexp.Regexp, body []byte, cut error) (string, error) {
+	for _, re := range patterns {
 		switch {
 		case hasMatchingLine(re, body, cut == nil):
 		case cut != nil:

@@ -11,7 +11,7 @@ import (
 func TestRestartingDatabaseServesWhilePatroniCanQueryIt(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := NewProber("db:8008", Checks{IsDatabase: true})
+		p := newPatroniChecker(newHTTPClient(newEndpoint("db:8008", Checks{})))
 		for i, step := range []struct {
 			after       time.Duration
 			state       string
@@ -37,6 +37,39 @@ func TestRestartingDatabaseServesWhilePatroniCanQueryIt(t *testing.T) {
 			err := p.checkRunning(response{Response: &http.Response{StatusCode: http.StatusOK}, body: body})
 			if running := err == nil; running != step.wantRunning {
 				t.Errorf("step %d, %s: running = %v, want %v", i, body, running, step.wantRunning)
+			}
+		}
+	})
+}
+
+// A backend that returns 200 on both paths is being promoted, so it is treated as a replica for up
+// to promotionTimeout.
+func TestBackendCountsAsReplicaWhileBecomingPrimary(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var c patroniChecker
+		for _, step := range []struct {
+			when                     string
+			after                    time.Duration
+			alsoReplica, wantPrimary bool
+		}{
+			{"during a promotion", 0, true, false},
+			{"after it", time.Minute, false, true},
+			{"during a second promotion", time.Minute, true, false},
+			{"just before promotionTimeout", promotionTimeout - 1, true, false},
+			{"after promotionTimeout", 1, true, true},
+		} {
+			<-time.After(step.after)
+			r := c.delayPromotion(Report{Primary: true, Replica: step.alsoReplica, Ready: true})
+
+			if r.Primary != step.wantPrimary {
+				t.Errorf("%s: Primary = %t, want %t", step.when, r.Primary, step.wantPrimary)
+			}
+			if r.Replica == step.wantPrimary {
+				t.Errorf("%s: Replica = %t, want %t", step.when, r.Replica, !step.wantPrimary)
+			}
+			if !r.Ready {
+				t.Errorf("%s: the backend is not ready", step.when)
 			}
 		}
 	})

@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unicode"
@@ -27,87 +28,106 @@ type reply struct {
 	cut  error // why the body is incomplete, if it is
 }
 
-// sendReport builds a Report from the replies to PrimarySend and ReplicaSend.
-func (p *Prober) sendReport(ctx context.Context, timeout time.Duration) (Report, error) {
-	c := p.checks
-	r, err := p.send(ctx, c.PrimarySend, c.PrimaryMatch, timeout)
-	if err != nil {
-		return Report{}, err
+// A query is a text to send, and the patterns that its reply must match.
+type query struct {
+	text     string // without escapes
+	patterns []*regexp.Regexp
+}
+
+// A sendChecker derives a server's role from its replies to PrimarySend and ReplicaSend.
+type sendChecker struct {
+	*endpoint
+	primary, replica query
+
+	// rejection returns an error if a reply shows that the server refused to run a command.
+	rejection func(reply) error
+
+	leavesOpen atomic.Bool // the server does not close the connection after a reply; see readReply
+}
+
+func newSendChecker(e *endpoint, rejection func(reply) error) *sendChecker {
+	c := e.checks
+	return &sendChecker{
+		endpoint:  e,
+		primary:   query{must(unescape(c.PrimarySend)), must(compile(c.PrimaryMatch))},
+		replica:   query{must(unescape(cmp.Or(c.ReplicaSend, c.PrimarySend))), must(compile(c.ReplicaMatch))},
+		rejection: rejection,
 	}
-	notPrimary, err := findMismatch(c.PrimaryMatch, r.body, r.cut)
+}
+
+// report builds a Report, starting with the reply to the primary query.
+func (c *sendChecker) report(ctx context.Context, r reply) (Report, error) {
+	notPrimary, err := findMismatch(c.primary.patterns, r.body, r.cut)
 	switch {
 	case err != nil:
 		return Report{}, err
 	case notPrimary == "":
-		return Report{Role: RoleLeader, Primary: true, Ready: true, LacksReplicas: redisLacksReplicas.Match(r.body)}, nil
-	case len(c.ReplicaMatch) == 0:
-		return Report{}, p.explainReply(r, notPrimary+" (to use replicas, set replica-match)")
+		return Report{Role: RoleLeader, Primary: true, Ready: true}, nil
+	case len(c.replica.patterns) == 0:
+		return Report{}, c.explainReply(r, notPrimary+" (to use replicas, set replica-match)")
 	}
 
-	if cmp.Or(c.ReplicaSend, c.PrimarySend) != c.PrimarySend {
+	if c.replica.text != c.primary.text {
 		// If only the first check is rejected, this could be the leader.
-		if err := p.rejection(r); err != nil {
+		if err := c.rejection(r); err != nil {
 			return Report{}, err
 		}
-		if r, err = p.send(ctx, c.ReplicaSend, c.ReplicaMatch, c.Timeout); err != nil {
+		if r, err = c.send(ctx, c.replica, c.checks.Timeout); err != nil {
 			return Report{}, err
 		}
 	}
-	notReplica, err := findMismatch(c.ReplicaMatch, r.body, r.cut)
+
+	notReplica, err := findMismatch(c.replica.patterns, r.body, r.cut)
 	switch {
 	case err != nil:
 		return Report{}, err
 	case notReplica == notPrimary:
-		return Report{}, p.explainReply(r, notPrimary)
+		return Report{}, c.explainReply(r, notPrimary)
 	case notReplica != "":
-		return Report{}, p.explainReply(r, notPrimary+" and "+notReplica)
+		return Report{}, c.explainReply(r, notPrimary+" and "+notReplica)
 	}
 	return Report{Role: RoleFollower, Replica: true, Following: true, Ready: true, Reason: notPrimary}, nil
 }
 
-// send sends text on a new connection, and returns the reply once it has ended or matches the patterns.
-func (p *Prober) send(ctx context.Context, text string, patterns []string, timeout time.Duration) (reply, error) {
+// send sends q on a new connection, and returns the reply once it has ended or matches.
+func (c *sendChecker) send(ctx context.Context, q query, timeout time.Duration) (reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	body, err := p.exchange(ctx, text, patterns)
+	body, err := c.exchange(ctx, q)
 	if len(body) == 0 && isHardFailure(err) {
 		// The failure may be limited to one connection. Sentinel closes them all when it changes a role.
-		body, err = p.exchange(ctx, text, patterns)
+		body, err = c.exchange(ctx, q)
 	}
 	if err == nil {
 		return reply{body: body}, nil
 	}
 
-	err = p.wrapError(cmp.Or(ctx.Err(), err), p.scheme, "", timeout)
+	err = c.wrapError(cmp.Or(ctx.Err(), err), c.addr, timeout)
 	if len(body) == 0 {
-		return reply{}, p.suggestHTTPS(err)
+		return reply{}, c.suggestHTTPS(err)
 	}
 	return reply{body, err}, nil
 }
 
 // exchange makes one attempt for send. It returns an error unless the reply is complete or matches.
-func (p *Prober) exchange(ctx context.Context, text string, patterns []string) ([]byte, error) {
-	request, err := unescape(text)
+func (c *sendChecker) exchange(ctx context.Context, q query) ([]byte, error) {
+	conn, err := c.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := p.dial(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if p.scheme == "https" {
-		config := cmp.Or(p.checks.TLS, new(tls.Config)).Clone()
-		config.ServerName = cmp.Or(config.ServerName, stripPort(p.addr))
+	if c.scheme == "https" {
+		config := cmp.Or(c.checks.TLS, new(tls.Config)).Clone()
+		config.ServerName = cmp.Or(config.ServerName, stripPort(c.addr))
 		conn = tls.Client(conn, config) // the first write performs the handshake
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 
-	if _, err := io.WriteString(conn, request); err != nil {
+	if _, err := io.WriteString(conn, q.text); err != nil {
 		return nil, err
 	}
-	return p.readReply(ctx, conn, patterns)
+	return c.readReply(ctx, conn, q.patterns)
 }
 
 // readReply reads a reply, which has no length. A pause does not prove that it has ended, because the
@@ -116,7 +136,7 @@ func (p *Prober) exchange(ctx context.Context, text string, patterns []string) (
 // closes too, whereas a frozen one times out.
 //
 // A server that ignores our close times out once. After that, a pause ends its replies until one matches.
-func (p *Prober) readReply(ctx context.Context, conn net.Conn, patterns []string) (body []byte, err error) {
+func (c *sendChecker) readReply(ctx context.Context, conn net.Conn, patterns []*regexp.Regexp) (body []byte, err error) {
 	buf := make([]byte, 16<<10)
 	halfClosed := false
 	for len(body) <= MaxMatchBytes {
@@ -130,24 +150,24 @@ func (p *Prober) readReply(ctx context.Context, conn net.Conn, patterns []string
 		case len(body) == 0:
 			return nil, err
 		case ctx.Err() != nil:
-			p.leavesOpen.Store(halfClosed)
+			c.leavesOpen.Store(halfClosed)
 			return body, ctx.Err()
 		case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET): // a server resets if it leaves input unread
-			p.leavesOpen.Store(false)
+			c.leavesOpen.Store(false)
 			return body, nil
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return body, err
 		}
 
 		if _, mismatch := findMismatch(patterns, body, err); mismatch == nil {
-			p.leavesOpen.Store(false)
+			c.leavesOpen.Store(false)
 			return body, nil
 		}
-		if p.leavesOpen.Load() {
+		if c.leavesOpen.Load() {
 			return body, nil
 		}
-		if c, ok := conn.(interface{ CloseWrite() error }); ok && !halfClosed {
-			_ = c.CloseWrite() // the next read reports any error
+		if w, ok := conn.(interface{ CloseWrite() error }); ok && !halfClosed {
+			_ = w.CloseWrite() // the next read reports any error
 			halfClosed = true
 		}
 		_ = conn.SetReadDeadline(time.Time{})
@@ -156,41 +176,19 @@ func (p *Prober) readReply(ctx context.Context, conn net.Conn, patterns []string
 }
 
 // explainReply returns the error for a reply that gives its server no role, for the given reason.
-func (p *Prober) explainReply(r reply, mismatch string) error {
-	if err := p.rejection(r); err != nil {
+func (c *sendChecker) explainReply(r reply, mismatch string) error {
+	if err := c.rejection(r); err != nil {
 		return err
 	}
-	return NoRoleError(fmt.Sprintf("the reply starts with %s, and %s", p.quote(r.body), mismatch))
-}
-
-// redisLacksReplicas matches the INFO of a primary that has min-replicas-to-write, but no replica.
-var redisLacksReplicas = regexp.MustCompile(`(?m)^min_slaves_good_slaves:0\b`)
-
-// redisError matches an error in the protocol of Redis and Valkey, and captures its code.
-var redisError = regexp.MustCompile(`(?m)^-([A-Z]+) .*`)
-
-// rejection returns an error if the server refused to run a command. That says nothing about its role, so
-// a primary that is busy or has too many clients keeps its connections.
-func (p *Prober) rejection(r reply) error {
-	found := redisError.FindSubmatch(r.body)
-	if found == nil {
-		return nil
-	}
-
-	err := fmt.Errorf("check %s: the server answered %s", p.addr, p.quote(found[0]))
-	switch string(found[1]) {
-	case "WRONGPASS", "NOAUTH", "NOPERM":
-		return fmt.Errorf("%w; check the user and password in primary-send and any replica-send", err)
-	}
-	return err
+	return NoRoleError(fmt.Sprintf("the reply starts with %s, and %s", c.quote(r.body), mismatch))
 }
 
 // quote returns the first line of a reply, in quotes. Errors often repeat their command, so the line is
 // cut where any word that we sent begins.
-func (p *Prober) quote(body []byte) string {
+func (c *sendChecker) quote(body []byte) string {
 	line, _, _ := bytes.Cut(body, []byte("\n"))
 	text := strings.TrimSpace(string(line))
-	sent, _ := unescape(p.checks.PrimarySend + " " + p.checks.ReplicaSend) // send has reported any error
+	sent := c.primary.text + " " + c.replica.text
 	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
 	end := min(len(text), 100)

@@ -121,7 +121,7 @@ func TestFrozenServerTimesOut(t *testing.T) {
 		checks := roleChecks()
 		checks.Timeout = 200 * time.Millisecond
 
-		if _, err := healthcheck.NewProber(addr, checks).Check(t.Context(), "", 0); !errors.Is(err, context.DeadlineExceeded) {
+		if err := healthcheck.NewProber(addr, checks).Check(t.Context(), "", 0).Err; !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("frozen after %q: error = %v, want a timeout", start, err)
 		}
 	}
@@ -138,9 +138,9 @@ func TestFollowerThatNeverClosesTimesOutOnlyOnce(t *testing.T) {
 	prober := healthcheck.NewProber(addr, checks)
 
 	for i, want := range []string{"unanswered", "follower", "follower"} {
-		report, err := prober.Check(t.Context(), "", time.Duration(i)*waitTimeout)
-		if got := verdict(report, err); got != want {
-			t.Errorf("check %d: backend is %s (error: %v), want %s", i+1, got, err, want)
+		o := prober.Check(t.Context(), "", time.Duration(i)*waitTimeout)
+		if got := verdict(o.Report, o.Err); got != want {
+			t.Errorf("check %d: backend is %s (error: %v), want %s", i+1, got, o.Err, want)
 		}
 	}
 }

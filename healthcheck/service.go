@@ -3,66 +3,75 @@ package healthcheck
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
+	"regexp"
+	"time"
 )
 
-// serviceReport builds a Report for a backend that is not a dengine node. The role is derived from
-// status codes and any patterns, starting with the response on the primary path.
-func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
-	if err := p.checkRunning(primary); err != nil {
-		return Report{}, err
+// A serviceChecker derives the role of another service from status codes and any patterns.
+type serviceChecker struct {
+	*httpClient
+	primaryMatch, replicaMatch []*regexp.Regexp
+
+	// fetch is httpClient.get, unless a patroniChecker vets the responses.
+	fetch func(ctx context.Context, path string, timeout time.Duration) (response, error)
+}
+
+func newServiceChecker(client *httpClient) *serviceChecker {
+	return &serviceChecker{
+		httpClient:   client,
+		primaryMatch: must(compile(client.checks.PrimaryMatch)),
+		replicaMatch: must(compile(client.checks.ReplicaMatch)),
+		fetch:        client.get,
 	}
-	primary, err := match(p.checkPromoted(primary), p.checks.PrimaryMatch)
+}
+
+func (c *serviceChecker) check(ctx context.Context, _ string, wait time.Duration) Observation {
+	primary, err := c.fetch(ctx, c.checks.primaryPath(), wait+c.timeout())
+	if err != nil {
+		return Failure(err)
+	}
+	if primary.fromNode() {
+		// If we treated a node as another service, requests to it would lose TLS and retries.
+		return Failure(ErrUnexpectedNode)
+	}
+	return outcome(c.report(ctx, primary))
+}
+
+// report builds a Report, starting with the response on the primary path.
+func (c *serviceChecker) report(ctx context.Context, primary response) (Report, error) {
+	primary, err := match(primary, c.primaryMatch)
 	if err != nil {
 		return Report{}, err
 	}
 
 	// A widely used check script for PostgreSQL answers 206 on a standby.
 	if primary.isSuccess() && primary.StatusCode != http.StatusPartialContent {
-		return p.leaderReport(ctx, primary)
+		return Report{Role: RoleLeader, Primary: true, Ready: true, Reason: primary.String()}, nil
 	}
-	return p.followerReport(ctx, primary)
-}
-
-// leaderReport returns the Report of a backend that claims to be the leader. Replica is also set for
-// a database that is still being promoted, unless a pattern says what a primary looks like.
-func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, error) {
-	r := Report{Role: RoleLeader, Primary: true, Ready: true, Reason: primary.String()}
-	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" || len(p.checks.PrimaryMatch) > 0 {
-		return r, nil
-	}
-
-	// The configured replica path is no use here: Patroni's /read-only keeps passing on a primary.
-	replica, err := p.getReplica(ctx, PathReplica, primary)
-	if err != nil {
-		return Report{}, err
-	}
-	r.Replica = replica.isSuccess()
-	r.Reason = describeBoth(primary, replica)
-	return r, nil
+	return c.followerReport(ctx, primary)
 }
 
 // followerReport returns the Report of a backend that is not the leader, or a NoRoleError if it must not
 // receive reads.
-func (p *Prober) followerReport(ctx context.Context, primary response) (Report, error) {
-	if p.checks.ReplicaPath == "" {
+func (c *serviceChecker) followerReport(ctx context.Context, primary response) (Report, error) {
+	if c.checks.ReplicaPath == "" {
 		return Report{}, explainNoRole(primary, primary)
 	}
 
-	replica, err := p.getReplica(ctx, p.checks.ReplicaPath, primary)
+	replica, err := c.getReplica(ctx, c.checks.ReplicaPath, primary)
 	if err != nil {
 		return Report{}, err
 	}
 	statuses := describeBoth(primary, replica)
-	if replica.isServerError() || (len(p.checks.ReplicaMatch) > 0 && !replica.isSuccess()) {
+	if replica.isServerError() || (len(c.checks.ReplicaMatch) > 0 && !replica.isSuccess()) {
 		return Report{}, cmp.Or[error](explainDenial(primary, replica), NoRoleError(statuses))
 	}
 	follower := Report{Role: RoleFollower, Replica: true, Following: replica.isSuccess(), Ready: true, Reason: statuses}
 
 	// With custom paths, a 503 can mean anything, such as a sealed Vault.
-	if p.checks.primaryPath() != PathPrimary || p.checks.ReplicaPath != PathReplica {
+	if c.checks.primaryPath() != PathPrimary || c.checks.ReplicaPath != PathReplica {
 		if !replica.isSuccess() {
 			return Report{}, explainNoRole(primary, replica)
 		}
@@ -80,18 +89,6 @@ func (p *Prober) followerReport(ctx context.Context, primary response) (Report, 
 		return Report{}, NoRoleError(statuses)
 	}
 	return Report{}, fmt.Errorf("%w: %w", NoRoleError(primary.String()), ErrNoPrimaryPath)
-}
-
-// CheckStandIn returns nil if the backend answers [Checks].StandInPath with a 2xx status.
-func (p *Prober) CheckStandIn(ctx context.Context) error {
-	resp, err := p.get(ctx, p.scheme, p.checks.StandInPath, p.checks.Timeout)
-	if err != nil {
-		return err
-	}
-	if !resp.isSuccess() {
-		return errors.New(resp.String())
-	}
-	return nil
 }
 
 // explainNoRole returns the NoRoleError for a backend without a working replica path, with the most likely
@@ -134,15 +131,15 @@ func describeBoth(primary, replica response) string {
 
 // getReplica returns the response on the given replica path. If that is also the primary path, it
 // reuses the response from there, so that both checks see the same state.
-func (p *Prober) getReplica(ctx context.Context, path string, primary response) (resp response, err error) {
-	if path == p.checks.primaryPath() {
+func (c *serviceChecker) getReplica(ctx context.Context, path string, primary response) (resp response, err error) {
+	if path == c.checks.primaryPath() {
 		resp = response{Response: primary.Response, body: primary.body, cut: primary.cut}
-	} else if resp, err = p.get(ctx, p.scheme, path, p.checks.Timeout); err != nil {
+	} else if resp, err = c.fetch(ctx, path, c.checks.Timeout); err != nil {
 		return response{}, err
 	}
 
-	if err := p.checkRunning(resp); err != nil || path != p.checks.ReplicaPath {
-		return resp, err
+	if path != c.checks.ReplicaPath {
+		return resp, nil
 	}
-	return match(resp, p.checks.ReplicaMatch)
+	return match(resp, c.replicaMatch)
 }

@@ -19,7 +19,8 @@ func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthchec
 	checks.Timeout = waitTimeout
 	prober := healthcheck.NewProber(addr, checks)
 	defer prober.Close()
-	return prober.Check(t.Context(), "", 0)
+	o := prober.Check(t.Context(), "", 0)
+	return o.Report, o.Err
 }
 
 func TestStandbyFailsHealthCheckWithoutReplicaEndpoint(t *testing.T) {

@@ -13,11 +13,11 @@ import (
 // because some services answer with one on their followers.
 func leaderlessWarning(v *routing.View) string {
 	if v.HasStandIn() {
-		return "no leader is reachable, so writes go to the replica " + v.Leader().Name()
+		return "no leader is reachable, so writes go to the replica " + v.Writer().Name()
 	}
 
 	follower := slices.IndexFunc(v.Nodes, func(n routing.Node) bool { return n.Up })
-	if v.IsDengine || v.Leader() != nil || follower < 0 {
+	if v.IsDengine || v.Writer() != nil || follower < 0 {
 		return ""
 	}
 

@@ -203,7 +203,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 
 	wasPrimary := n.isPrimary()
 	sameTerm := n.Report.Term == o.Report.Term
-	n.Up = o.Up
+	n.Up = o.Status == healthcheck.Up
 	n.Report = o.Report
 	n.Err = o.Err
 
@@ -220,7 +220,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 		n.lastSeenPrimary = now
 	case isPrimary:
 		n.lastSeenPrimary = now
-	case wasPrimary && name == t.leader && o.Up:
+	case wasPrimary && name == t.leader && o.Status == healthcheck.Up:
 		t.recordLoss(now, now)
 	case wasPrimary && name == t.leader:
 		t.recordLoss(n.lastSeenPrimary, now)

@@ -53,12 +53,12 @@ func (s *scenario) record(e report.Event) {
 func (s *scenario) reportLeader(ms int, id, leader string, term uint64) {
 	r := healthcheck.Report{ID: id, Term: term, Ready: leader != "", Primary: id == leader}
 	r.Leader.ID = leader
-	s.tracker.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: r})
+	s.tracker.observed(s.at(ms), id, healthcheck.Observation{Status: healthcheck.Up, Report: r})
 }
 
 // reportRole simulates node id reporting the given role and no leader.
 func (s *scenario) reportRole(ms int, id string, role healthcheck.Role) {
-	s.tracker.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: healthcheck.Report{ID: id, Role: role}})
+	s.tracker.observed(s.at(ms), id, healthcheck.Observation{Status: healthcheck.Up, Report: healthcheck.Report{ID: id, Role: role}})
 }
 
 // reportVoters simulates the term 3 leader reporting the given voters, plus one learner.
@@ -68,11 +68,11 @@ func (s *scenario) reportVoters(ms int, leader string, voters ...string) {
 	for _, id := range voters {
 		r.Members = append(r.Members, healthcheck.Member{ID: id, Voter: true})
 	}
-	s.tracker.observed(s.at(ms), leader, healthcheck.Observation{Up: true, Report: r})
+	s.tracker.observed(s.at(ms), leader, healthcheck.Observation{Status: healthcheck.Up, Report: r})
 }
 
 func (s *scenario) failCheck(ms int, id string) {
-	s.tracker.observed(s.at(ms), id, healthcheck.Observation{Err: fmt.Errorf("timeout")})
+	s.tracker.observed(s.at(ms), id, healthcheck.Failure(fmt.Errorf("timeout")))
 }
 
 func (s *scenario) exit(ms int, id string, cause process.Cause, exit process.Exit) {

@@ -22,7 +22,7 @@ func (p *Page) awaitCause() {
 	p.mu.Lock()
 	leader := p.current.node(p.current.Leader)
 	p.mu.Unlock()
-	if leader.backend == nil || leader.backend == p.proxy.Registry.View().Leader() {
+	if leader.backend == nil || leader.backend == p.proxy.Registry.View().Writer() {
 		return
 	}
 

@@ -238,7 +238,7 @@ func newState(v *routing.View, conditions []routing.Condition) state {
 		if isLeader {
 			s.Leader = name
 		}
-		if v.HasStandIn() && n.Backend == v.Leader() {
+		if v.HasStandIn() && n.Backend == v.Writer() {
 			s.StandIn = name
 		}
 		if n.Up {

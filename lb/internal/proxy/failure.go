@@ -223,7 +223,7 @@ func (f *failure) waitFailure(waited waitResult) (code, message string) {
 	within := f.describeWait()
 	code = f.noBackendCode()
 	if code == protocol.CodeNoLeader {
-		if backend := f.view.Leader(); backend != nil && f.obstacle.err != nil {
+		if backend := f.view.Writer(); backend != nil && f.obstacle.err != nil {
 			within += ", because the last attempt to reach leader " + backend.Name() + " at " + backend.HTTP +
 				" failed (" + f.obstacle.err.Error() + ")"
 		}

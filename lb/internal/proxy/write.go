@@ -73,7 +73,7 @@ func (p *writePolicy) pick(view *routing.View) *routing.Backend {
 		p.numbers.release()
 	}
 
-	leader := view.Leader()
+	leader := view.Writer()
 	wantsNumber := p.req.canNumber && (!p.declined || p.inDoubt) // see retry.Withdraw
 	p.picked = leaderChoice{
 		backend:   leader,
@@ -167,7 +167,7 @@ func (p *writePolicy) Abandon(pending upstream.Pending) error {
 		return upstream.ErrStranded
 	}
 
-	leader := pending.View.Leader()
+	leader := pending.View.Writer()
 	if isStranded(p.req, pending) && leader != nil && leader != pending.Backend {
 		return upstream.ErrStranded
 	}

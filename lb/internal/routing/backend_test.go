@@ -1,11 +1,11 @@
 package routing
 
 import (
-	"os"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/dengine/dengine/healthcheck"
 )
 
 func TestBackendIsNoLongerMarkedHungOnceItResponds(t *testing.T) {
@@ -42,18 +42,18 @@ func TestBackendIsAnsweringOnlyShortlyAfterACheck(t *testing.T) {
 		}
 		check("before the first check", false)
 
-		be.trackResponsiveness(nil)
+		be.trackResponsiveness(healthcheck.Up, time.Now())
 		time.Sleep(time.Second)
 		check("a second after an answer", true)
 
 		time.Sleep(time.Second)
 		check("while a check is waiting for a long timeout", false)
 
-		be.trackResponsiveness(syscall.ECONNREFUSED)
+		be.trackResponsiveness(healthcheck.Refused, time.Now())
 		check("after a check was refused", false)
 
-		be.trackResponsiveness(nil)
-		be.trackResponsiveness(os.ErrDeadlineExceeded)
+		be.trackResponsiveness(healthcheck.Up, time.Now())
+		be.trackResponsiveness(healthcheck.TimedOut, time.Now())
 		check("after a check has timed out", false)
 	})
 }

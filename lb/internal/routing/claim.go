@@ -1,14 +1,13 @@
 package routing
 
 import (
-	"context"
-	"errors"
-	"os"
+	"cmp"
+	"reflect"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"go.uber.org/zap"
 )
 
 // Other services have no terms. If two backends claim to be the primary, the later claim wins,
@@ -28,81 +27,149 @@ import (
 // a service with a replica path whose backends have only ever claimed the lead, as with a catch-all
 // route. None of them is known to be superseded, so they share the reads.
 
-// updateClaim updates the backend's claim state for a new observation, which has not been stored yet.
-// Registry.mu must be held.
-func (be *Backend) updateClaim(o healthcheck.Observation, checks healthcheck.Checks) {
-	if !o.Report.Primary && reportsRole(o) {
-		be.claim = 0
-		be.promotedAt = time.Time{}
-		be.hasRoles = true
-	}
+// A claimArbiter decides for any service other than dengine.
+type claimArbiter struct {
+	*roster
+	order claimOrder
 
+	// mayHaveOldRole is set for a backend that has been the primary or may have restarted since it was last
+	// seen following.
+	mayHaveOldRole perBackend[bool]
+
+	standIns standIns
+
+	contestedSince  time.Time // when several backends began to claim the lead; zero if they don't
+	warnedContested bool      // that has been logged
+}
+
+func newClaimArbiter(r *roster) *claimArbiter {
+	return &claimArbiter{
+		roster:         r,
+		order:          newClaimOrder(),
+		mayHaveOldRole: make(perBackend[bool]),
+		standIns:       standIns{replicas: make(perBackend[standInState])},
+	}
+}
+
+func (*claimArbiter) upkeep() upkeep { return upkeep{} }
+
+func (*claimArbiter) reloaded(Config) {}
+
+func (a *claimArbiter) unwatched(be *Backend) { delete(a.standIns.replicas, be) }
+
+func (a *claimArbiter) afterReport(time.Time) selection { return selection{want: a.addresses()} }
+
+func (a *claimArbiter) afterReconfiguring([]Address) selection { return selection{want: a.configured} }
+
+func (a *claimArbiter) probed(p probe, result probeResult, now time.Time) bool {
+	// A replica that cannot stand in yet may be the new leader.
+	return !a.standIns.record(p.backend, result.err, a.cfg.Checks.Interval, now)
+}
+
+func (a *claimArbiter) observe(be *Backend, o healthcheck.Observation, now time.Time) bool {
 	last := be.observation
-	if o.Report.Primary && !last.Report.Primary && reportsRole(last) {
-		be.promotedAt = time.Now()
+	if be.suspect == nil && reflect.DeepEqual(o, last) {
+		// With 200 backends, deciding after every check would use most of a CPU core. But it matters when
+		// a rival answers; see warnContested and markStranded.
+		isRival := o.Report.Primary && !a.contestedSince.IsZero()
+		return isRival && (!a.warnedContested || a.cfg.Checks.StandInPath != "")
 	}
 
-	wentDown := last.Up && !reportsRole(o) // a replica fails its check when it loses its primary
+	if last.Report.Primary && !o.Report.Primary {
+		clear(a.standIns.replicas) // they may have passed thanks to this leader
+	}
+	a.order.observe(be, o, now)
+
+	wentDown := last.Status == healthcheck.Up && !o.Status.ShowsRole() // a replica fails its check when it loses its primary
 
 	// Redis has no role while it loads its data. Nor has a follower, unless a pattern identifies those.
-	mayBeLoading := !o.Up && reportsRole(o) && checks.PrimarySend != "" && len(checks.ReplicaMatch) > 0
-	appearedAsPrimary := (o.Report.Primary || mayBeLoading) && !reportsRole(last)
+	checks := a.cfg.Checks
+	mayBeLoading := o.Status == healthcheck.NoRole && checks.PrimarySend != "" && len(checks.ReplicaMatch) > 0
+	appearedAsPrimary := (o.Report.Primary || mayBeLoading) && !last.Status.ShowsRole()
 	switch {
 	case o.Report.Following:
-		be.mayHaveOldRole = false
+		*a.mayHaveOldRole.of(be) = false
 	case last.Report.Primary, wentDown, appearedAsPrimary:
-		be.mayHaveOldRole = true
+		*a.mayHaveOldRole.of(be) = true
 	}
+	return true
 }
 
-// reportsRole reports whether the backend said which role it has, even if it has none.
-func reportsRole(o healthcheck.Observation) bool {
-	return o.Up || errors.As(o.Err, new(healthcheck.NoRoleError))
+// mustWait reports whether be's claim has to wait, because it may be an old role and another primary is
+// passing its checks.
+func (a *claimArbiter) mustWait(be *Backend) bool {
+	isIncumbent := func(be *Backend) bool { return be.observation.Report.Primary && a.order.claims.of(be).number != 0 }
+	return *a.mayHaveOldRole.of(be) && slices.ContainsFunc(a.backends, isIncumbent)
 }
 
-// IsFrozenAndReplaced reports whether be's checks are timing out and the leader is another backend that
-// was promoted after t, when be was still the leader. Any other claim proves nothing: it also wins while a
-// single-threaded leader is too busy to answer its checks.
-func (v *View) IsFrozenAndReplaced(be *Backend, t time.Time) bool {
-	i := slices.IndexFunc(v.Nodes, func(n Node) bool { return n.Backend == be })
-	if i < 0 || v.LeaderIndex < 0 || v.LeaderIndex == i {
-		return false
+func (a *claimArbiter) decide(old *View, now time.Time) (d decision) {
+	a.mayHaveOldRole.keep(a.backends)
+	a.order.grant(a.roster, a.mustWait)
+
+	nodes := make([]Node, len(a.backends))
+	for i, be := range a.backends {
+		nodes[i] = a.standIns.explain(a.order.stamp(be.snapshot(be.observation.Report)))
 	}
-	return v.Nodes[i].timedOut && v.Nodes[v.LeaderIndex].promotedAt.After(t)
-}
+	leader := findLeader(nodes, 0)
+	a.order.markDeposed(nodes, leader, 0)
+	d.view = newView(nodes, leadership{index: leader}, old, now)
 
-// isTimeout reports whether a check failed because the backend, or its whole host, was silent. A server
-// that is shutting down gracefully refuses or resets its checks instead.
-func isTimeout(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) ||
-		errors.Is(err, syscall.EHOSTUNREACH)
-}
-
-// hasRoles reports whether a backend that loses to another's claim must be kept from reads. That is so unless
-// followers may serve reads and every backend has only ever claimed the lead, as with a catch-all route. Our
-// choice of leader is then arbitrary, and no better informed than the others. r.mu must be held.
-func (r *Registry) hasRoles() bool {
-	if r.cfg.Checks.ReplicaPath == "" || r.cfg.Checks.PrimarySend != "" {
-		return true
+	if a.cfg.Checks.StandInPath == "" {
+		markFormerPrimaries(d.view)
+	} else {
+		a.standIns.choose(&d, old, now)
+		a.markStranded(&d, now)
 	}
-	return slices.ContainsFunc(r.backends, func(be *Backend) bool { return be.hasRoles })
+
+	holdForFirstReplica(&d, now)
+	a.warnContested(&d, now)
+	return d
 }
 
-// grantClaims assigns a claim to each primary that lacks one. A backend that may be reporting an old
-// role has to wait until no other primary is passing its checks. r.mu must be held.
-func (r *Registry) grantClaims() {
-	isIncumbent := func(be *Backend) bool { return be.observation.Report.Primary && be.claim != 0 }
-	hasRoles := r.hasRoles()
-	for _, be := range r.backends {
-		be.hasRoles = hasRoles
-		if !be.observation.Report.Primary || be.claim != 0 {
-			continue
+// markFormerPrimaries closes the writers of each backend that is definitely not the primary, because it has
+// said so or has been superseded. A backend that is merely unresponsive may still be the primary.
+func markFormerPrimaries(v *View) {
+	v.closeRemoved = NotPrimary
+	for i, n := range v.Nodes {
+		if n.claim == 0 || (v.LeaderIndex >= 0 && v.Nodes[v.LeaderIndex].supersedes(n)) {
+			v.Nodes[i].closeWriters = NotPrimary
 		}
-		if be.mayHaveOldRole && !r.cfg.Checks.IsDengine() && slices.ContainsFunc(r.backends, isIncumbent) {
-			continue
-		}
+	}
+}
 
-		r.claims++
-		be.claim = r.claims
+// firstReplicaTime is how long a new leader's first replica may take to connect. Redis needs about a second.
+const firstReplicaTime = 3 * time.Second
+
+// holdForFirstReplica holds new writers while a new leader would reject writes, but will probably accept
+// them soon. If no replica turns up, clients get to see its errors, and can still read.
+func holdForFirstReplica(d *decision, now time.Time) {
+	v := d.view
+	lacksReplicas := v.LeaderIndex >= 0 && v.Leader().observation.Evidence.LacksReplicas
+	v.HoldsWriters = lacksReplicas && !d.reached(v.LeaderSince.Add(firstReplicaTime), now)
+}
+
+// warnContested logs a single warning if several backends claim to be the leader for longer than a
+// switchover should take.
+func (a *claimArbiter) warnContested(d *decision, now time.Time) {
+	claimants := slices.DeleteFunc(slices.Clone(a.backends), func(be *Backend) bool { return !be.observation.Report.Primary })
+	if len(claimants) < 2 {
+		a.contestedSince, a.warnedContested = time.Time{}, false
+		return
+	}
+	if a.contestedSince.IsZero() {
+		a.contestedSince = now
+	}
+	if a.warnedContested || !d.reached(a.contestedSince.Add(logDelay), now) {
+		return
+	}
+
+	// A frozen leader's last claim stands until its checks time out, so only newer ones count.
+	claimants = slices.DeleteFunc(claimants, func(be *Backend) bool { return !be.answeredSince(a.contestedSince) })
+	if len(claimants) >= 2 {
+		a.warnedContested = true
+		d.notices.add(zap.WarnLevel, "several backends claim to be the leader: followers must answer the primary path with 503, "+
+			"so check that no catch-all route serves it and that no former leader has restarted with its old role; "+
+			"if only the response body identifies the leader, set --primary-match to a pattern that no follower matches",
+			zap.String("path", cmp.Or(a.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
 	}
 }

@@ -45,7 +45,7 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 		if got := v.Leader().Name(); got != "b" {
 			t.Errorf("%s: leader = %q, want b", name, got)
 		}
-		if v.IsFormerPrimary(r.backends[1]) {
+		if v.MustClose(r.backends[1], true) != "" {
 			t.Errorf("%s: the connections to b would be closed", name)
 		}
 	}

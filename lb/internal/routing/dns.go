@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/dengine/dengine/healthcheck"
 )
 
 // Host names are resolved in the background, so requests never wait for DNS. Each address becomes a
@@ -114,7 +116,7 @@ func (r *Registry) applyLookup(host string, ips []netip.Addr, err error) {
 			continue
 		}
 		if be.Unresolved {
-			be.observation.Err = err
+			be.observation = healthcheck.Failure(err)
 			r.publish()
 		} else if notFound && be.observation.Err != nil { // the address may be reassigned to an unrelated host
 			entry.ips = slices.DeleteFunc(entry.ips, func(ip netip.Addr) bool { return ip == be.IP })
@@ -153,14 +155,5 @@ func instanceAddrs(ips []netip.Addr) []netip.Addr {
 func (r *Registry) updateConfigured() {
 	before := r.configured
 	r.configured = r.resolvedBackends()
-
-	want := slices.Clone(r.configured)
-	for _, be := range r.addresses() {
-		if !slices.Contains(before, be) && r.cfg.Discover {
-			want = appendBackend(want, be)
-		} else if !slices.Contains(r.configured, be) && !r.aliases[be.HTTP].listed {
-			delete(r.aliases, be.HTTP) // the name may now resolve to a different node
-		}
-	}
-	r.reconcile(want)
+	r.apply(r.arbiter.afterReconfiguring(before))
 }

@@ -20,9 +20,9 @@ func latestFollowerReport(reports []nodeReport) int {
 }
 
 // inferLeader handles a leader whose health port is not responding. It marks the node as the leader
-// anyway if the followers report it as such and its HTTP port is responding. r.mu must be held.
-func (r *Registry) inferLeader(nodes []Node) {
-	reports := r.servedReports()
+// anyway if the followers report it as such and its HTTP port is responding.
+func (a *termArbiter) inferLeader(d *decision, nodes []Node) {
+	reports := a.servedReports()
 	newest := latestFollowerReport(reports)
 	if newest < 0 {
 		return
@@ -34,13 +34,13 @@ func (r *Registry) inferLeader(nodes []Node) {
 		return
 	}
 
-	leader := memberAddress(report.Members[m], r.configured, reports, r.aliases)
-	i := slices.IndexFunc(r.backends, func(be *Backend) bool { return be.sameAs(leader) })
-	if i < 0 || r.backends[i].observation.Err == nil {
+	leader := memberAddress(report.Members[m], a.configured, reports, a.aliases)
+	i := slices.IndexFunc(a.backends, func(be *Backend) bool { return be.sameAs(leader) })
+	if i < 0 || a.backends[i].observation.Err == nil {
 		return // the node has reported for itself, or has not been checked yet
 	}
-	if r.backends[i].port.err != nil {
-		r.checkPortLocked(r.backends[i])
+	if a.backends[i].port.err != nil {
+		d.probes = append(d.probes, probe{backend: a.backends[i], kind: probePort})
 		return
 	}
 

@@ -27,7 +27,7 @@ func (r Response) Code() string { return protocol.ParseProblem(r.Body).Code }
 func (r *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,
 ) (resp Response, err error) {
-	be := v.Leader()
+	be := v.Writer()
 	conn, err := be.Pool.Get(ctx, pool.Want{}, deadline)
 	if err != nil {
 		return resp, err

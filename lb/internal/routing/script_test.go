@@ -206,19 +206,19 @@ func parseResult(name, result string) healthcheck.Observation {
 		"nohost":   syscall.EHOSTUNREACH,
 		"stranger": healthcheck.ErrNotNode,
 	}[result]; ok {
-		return healthcheck.Observation{Err: err}
+		return healthcheck.Failure(err)
 	}
 
 	report, ok := map[string]healthcheck.Report{
 		"primary":  {Primary: true, Ready: true},
-		"lonely":   {Primary: true, Ready: true, LacksReplicas: true},
+		"lonely":   {Primary: true, Ready: true},
 		"replica":  {Replica: true, Following: true, Ready: true},
 		"follower": {Replica: true, Ready: true}, // the replica path does not exist
 	}[result]
 	if !ok {
 		report = parseNodeReport(name, result)
 	}
-	return healthcheck.Observation{Up: true, Report: report}
+	return healthcheck.Observation{Status: healthcheck.Up, Report: report, Evidence: healthcheck.Evidence{LacksReplicas: result == "lonely"}}
 }
 
 // parseNodeReport parses ROLE@TERM[/CLUSTER][!MEMBERS], in which ROLE is leader, elected, candidate or
@@ -272,9 +272,9 @@ func (s *script) describe() string {
 		words = append(words, "pending")
 	}
 	if v.HasStandIn() {
-		words = append(words, "stand-in="+v.Leader().Name())
+		words = append(words, "stand-in="+v.Writer().Name())
 	}
-	if v.LeaderAwaitsReplica(time.Now()) {
+	if v.HoldsWriters {
 		words = append(words, "holding")
 	}
 	if v.Cluster != "" {
@@ -289,9 +289,9 @@ func (s *script) describe() string {
 
 	closed := make(map[string]string)
 	for _, be := range s.seen {
-		if reason := closeReason(v, be, false); reason != "" {
+		if reason := string(v.MustClose(be, false)); reason != "" {
 			closed["all:"+reason] += be.HTTP
-		} else if reason := closeReason(v, be, true); reason != "" {
+		} else if reason := string(v.MustClose(be, true)); reason != "" {
 			closed["writers:"+reason] += be.HTTP
 		}
 	}
@@ -301,16 +301,4 @@ func (s *script) describe() string {
 		}
 	}
 	return strings.Join(words, " ")
-}
-
-// closeReason repeats the rule in package tcpproxy, which never fronts dengine nodes.
-func closeReason(v *View, be *Backend, writes bool) string {
-	switch {
-	case v.IsDengine:
-	case writes && !v.AllowsStandIns() && v.IsFormerPrimary(be):
-		return "not_primary"
-	case v.IsStranded(be, writes, time.Now()):
-		return "unreachable"
-	}
-	return ""
 }

@@ -41,10 +41,10 @@ func TestUnhealthyNodeStatesIncludeAReason(t *testing.T) {
 			c.in.Backend = &Backend{}
 		}
 		leader := Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 5}, Up: true, Backend: &Backend{}}
-		v := newView([]Node{leader, c.in}, nil)
+		v := elect([]Node{leader, c.in}, nil)
 
 		t.Run(name, func(t *testing.T) {
-			state, reason := v.nodeState(c.in)
+			state, reason := v.nodeState(v.Nodes[1])
 			if state != c.want {
 				t.Errorf("backend state = %s, want %s", state, c.want)
 			}

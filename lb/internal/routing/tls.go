@@ -24,7 +24,7 @@ func (r *Registry) chooseTLS(be *Backend) {
 		be.Pool.TLS.Store(r.cfg.Nodes.Client(certs.Node, be.reportedID()))
 	case r.cfg.encryptsRequests():
 		be.Pool.TLS.Store(r.cfg.requestTLS(be.HTTP))
-	case be.observation.Up || be.Pool.TLS.Load() == nil:
+	case be.isUp() || be.Pool.TLS.Load() == nil:
 		be.Pool.TLS.Store(r.cfg.tlsFor(be.HTTP))
 	}
 }

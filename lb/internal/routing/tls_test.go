@@ -79,7 +79,7 @@ func TestBalancerUsesPlaintextOnlyIfNodeAcceptsIt(t *testing.T) {
 			addr := Address{HTTP: server.Listener.Addr().String(), Health: "n1:10001"}
 			r := New(t.Context(), Config{Backends: []Address{addr}}, zap.NewNop())
 			report := healthcheck.Report{Primary: true, Ready: true, TLS: true}
-			r.observe(r.backends[0], nil, healthcheck.Observation{Up: true, Report: report})
+			r.observe(r.backends[0], nil, healthcheck.Observation{Status: healthcheck.Up, Report: report})
 			if r.View().Leader() != nil {
 				t.Error("writes are routed to the node before it is known to accept plaintext")
 			}

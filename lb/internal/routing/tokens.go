@@ -33,24 +33,25 @@ type protectionProbe struct {
 	epoch   string // of the report that result applies to, since a node can restart without its tokens
 	started time.Time
 	running bool
+	asked   string // the epoch when the running probe started
 }
 
 const noTokensReason = "does not check tokens, although the balancer's tokens file restricts access; " +
 	"set tokens on every node"
 
 // excludeUnprotected takes nodes out of rotation if they would, or might, let anonymous clients do more
-// than the balancer's tokens file allows. r.mu must be held.
-func (r *Registry) excludeUnprotected(nodes []Node) {
-	if r.tokens == nil || !r.cfg.Checks.IsDengine() {
+// than the balancer's tokens file allows.
+func (a *termArbiter) excludeUnprotected(d *decision, nodes []Node, now time.Time) {
+	if a.tokens == nil {
 		return
 	}
-	kvIsPublic := r.tokens.AllowsAnonymous(access.Read, nil) && r.tokens.AllowsAnonymous(access.Write, nil)
-	routesArePublic := r.tokens.AllowsAnonymous(access.Route, []byte("/"))
+	kvIsPublic := a.tokens.AllowsAnonymous(access.Read, nil) && a.tokens.AllowsAnonymous(access.Write, nil)
+	routesArePublic := a.tokens.AllowsAnonymous(access.Route, []byte("/"))
 
 	for i := range nodes {
 		n := &nodes[i]
 		if !n.Up && !n.Primary {
-			n.Backend.protection.result = protectionUnknown
+			a.protection.of(n.Backend).result = protectionUnknown
 			continue
 		}
 
@@ -60,7 +61,7 @@ func (r *Registry) excludeUnprotected(nodes []Node) {
 			continue
 		}
 
-		switch p := r.protectionOf(n.Backend); {
+		switch p := a.protectionOf(n.Backend, now); {
 		case p == protectionTokens, p == protectionKVClosed && routesOK:
 			continue
 		case p == protectionUnknown:
@@ -73,36 +74,38 @@ func (r *Registry) excludeUnprotected(nodes []Node) {
 		n.Ready, n.Primary, n.Deduplicates = false, false, false
 		n.mayBeUnprotected = true
 	}
+
+	a.protection.keep(a.backends)
+	for be, state := range a.protection {
+		if state.running {
+			d.probes = append(d.probes, probe{backend: be, kind: probeProtection})
+		}
+	}
 }
 
 // protectionOf returns what is known about be's protection. Unless be has a tokens file, it also asks
-// again in the background, at most once a second. r.mu must be held.
-func (r *Registry) protectionOf(be *Backend) protection {
-	probe := &be.protection
+// again, at most once a second.
+func (a *termArbiter) protectionOf(be *Backend, now time.Time) protection {
+	state := a.protection.of(be)
 	epoch := be.observation.Report.Epoch
-	if probe.epoch != epoch {
-		*probe = protectionProbe{epoch: epoch, running: probe.running}
+	if state.epoch != epoch {
+		state.epoch, state.result, state.started = epoch, protectionUnknown, time.Time{}
 	}
 
-	due := probe.result != protectionTokens && time.Since(probe.started) >= time.Second
-	if due && !probe.running && r.ctx.Err() == nil {
-		probe.running = true
-		probe.started = time.Now()
-		r.wg.Go(func() {
-			result := r.prober.askProtection(r.ctx, be)
-
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			probe.running = false
-			if probe.epoch == epoch && result != protectionUnknown {
-				probe.result = result
-			}
-			if r.ctx.Err() == nil {
-				r.publish()
-			}
-		})
+	due := state.result != protectionTokens && now.Sub(state.started) >= time.Second
+	if due && !state.running {
+		state.running, state.started, state.asked = true, now, epoch
 	}
-	return probe.result
+	return state.result
+}
+
+func (a *termArbiter) probed(p probe, result probeResult, _ time.Time) bool {
+	state := a.protection.of(p.backend)
+	state.running = false
+	if state.asked == state.epoch && result.protection != protectionUnknown {
+		state.result = result.protection
+	}
+	return false
 }
 
 // UnprotectedReason returns an explanation if reads, or else writes, have nowhere to go because of a

@@ -221,7 +221,7 @@ func (m *Manager) Status() (state State, inUse int) {
 func (m *Manager) step(ctx context.Context, view *routing.View) time.Duration {
 	const idle = time.Minute // any change wakes Run sooner
 
-	leader := view.Leader()
+	leader := view.Writer()
 	switch {
 	case leader == nil || !view.Deduplicates(leader):
 		if m.current.Load() == nil {
@@ -287,7 +287,7 @@ func (m *Manager) send(
 	ctx context.Context, view *routing.View, method, id string, timeout time.Duration,
 	delivered ...uint64,
 ) (routing.Response, error) {
-	request := view.Leader().Pool.NewRequest(method, protocol.PathSession)
+	request := view.Writer().Pool.NewRequest(method, protocol.PathSession)
 	request.Set(protocol.HeaderSession, id)
 	if len(delivered) > 0 {
 		request.Set(protocol.HeaderDelivered, formatNumbers(delivered))
@@ -328,7 +328,7 @@ func (m *Manager) renew(ctx context.Context, view *routing.View, s *session) {
 func (m *Manager) close(timeout time.Duration) {
 	s := m.current.Swap(nil)
 	view := m.registry.View()
-	if s == nil || !view.Deduplicates(view.Leader()) {
+	if s == nil || !view.Deduplicates(view.Writer()) {
 		return
 	}
 

@@ -11,14 +11,12 @@ import (
 // A crashing backend closes its connections first, and may accept a new one before it stops
 // listening. The new client's first bytes must not be sent there, or they would be lost.
 func TestTCPProxyHoldsDataWhileBackendMayBeCrashing(t *testing.T) {
-	backend := new(routing.Backend)
-	(&link{backend: backend, start: time.Now().Add(-time.Minute)}).setCloseReason(ByBackend)
-	lastClose := backend.LastClose.Load()
-	if lastClose == nil {
-		t.Fatal("LastClose is nil after the backend closed an established connection")
+	backend, guard := new(routing.Backend), new(shutdownGuard)
+	(&link{backend: backend, guard: guard, start: time.Now().Add(-time.Minute)}).setCloseReason(ByBackend)
+	if guard.signs[backend].lastClose.IsZero() {
+		t.Fatal("the guard was not told that the backend closed an established connection")
 	}
-	later := lastClose.Add(time.Hour) // make the test independent of machine speed
-	backend.LastClose.Store(&later)
+	guard.recordClose(backend, time.Now().Add(time.Hour)) // make the test independent of machine speed
 
 	client, clientSide := tcpPair(t)
 	serverSide, server := tcpPair(t)
@@ -27,7 +25,9 @@ func TestTCPProxyHoldsDataWhileBackendMayBeCrashing(t *testing.T) {
 	}
 
 	done := make(chan error, 1)
-	go func() { done <- (&link{backend: backend, client: clientSide, server: serverSide}).awaitBackend() }()
+	go func() {
+		done <- (&link{backend: backend, guard: guard, client: clientSide, server: serverSide}).awaitBackend()
+	}()
 	select {
 	case err := <-done:
 		t.Fatalf("awaitBackend returned %v immediately, want it to wait because the backend may be crashing", err)

@@ -130,6 +130,6 @@ func (t *Trip) streamStranded(idle time.Duration) bool {
 		return false
 	}
 
-	leader := t.env.Registry.View().Leader()
+	leader := t.env.Registry.View().Writer()
 	return leader != nil && leader != t.order.Backend
 }
