@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
+	"go.uber.org/zap"
 )
 
 // Each case feeds the balancer a series of steps and checks which cluster it serves after each one.
@@ -122,7 +123,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 	}
 }
 
-// Requests should fail immediately only if an unrelated cluster has replaced the served one.
+// Requests should fail immediately only if another cluster has replaced the served one.
 // Otherwise they are held.
 func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 	t.Parallel()
@@ -132,7 +133,7 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 		"a=N!a b= c=":       false, // only one node has started so far
 		"a=N b=N c=N":       false, // no leader yet
 		"a=N! b=N! c=Z<X!c": false,
-		"a=X! b=X! c=":      false, // the old nodes are up, but the successor is still starting
+		"a=X! b=X! c=":      true, // the successor may have given way to the old nodes
 		"a= b= c=":          false,
 	} {
 		var reports []nodeReport
@@ -145,6 +146,24 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 			t.Errorf("with nodes %q, replacedReason() = %q, want non-empty = %t", spec, got, want)
 		}
 	}
+}
+
+func TestBalancerExplainsWhyItRefusesPredecessor(t *testing.T) {
+	t.Parallel()
+	runScript(t, scriptConfig(t, "nodes"), zap.NewNop(), func(s *script) {
+		for event := range strings.FieldsSeq("a=leader@5 b=follows-a@5 b=refused a=refused c=leader@1/Y!c c=leader@1/Y!c " +
+			"c=refused a=leader@6 b=follows-a@6") {
+			s.do(event)
+		}
+
+		v := s.View()
+		if !strings.Contains(v.ReplacedReason, "restart the balancer if their log says that they gave way to X") {
+			t.Errorf("ReplacedReason = %q, want advice for a successor that gave way", v.ReplacedReason)
+		}
+		if got, want := s.describe(), "leader=none cluster=Y readers="; got != want {
+			t.Errorf("routing = %q, want %q", got, want)
+		}
+	})
 }
 
 // parseReport parses a report in the notation described at TestBalancerChoosesWhichClusterToServe.
