@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
-	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/internal/program/terminal"
 	"github.com/dengine/dengine/launcher/internal/control"
 )
 
@@ -140,7 +140,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 			}
 
 			text := frame.String()
-			if program.IsTerminal(out) {
+			if terminal.Is(out) {
 				text = prefix + overwrite(text)
 			}
 			if _, err := io.WriteString(out, text); err != nil {

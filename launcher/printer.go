@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen"
-	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/internal/program/terminal"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"github.com/fatih/color"
 )
@@ -87,4 +87,4 @@ func overwrite(text string) string {
 }
 
 // useColour reports whether out is a terminal, unless NO_COLOR is set.
-func useColour(out io.Writer) bool { return program.IsTerminal(out) && !color.NoColor }
+func useColour(out io.Writer) bool { return terminal.Is(out) && !color.NoColor }

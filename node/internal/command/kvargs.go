@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/program/settings"
+	"github.com/dengine/dengine/internal/program/terminal"
 	"github.com/urfave/cli/v2"
 )
 
@@ -90,7 +90,7 @@ func parseKVArgs(c *cli.Context) (kvArgs, error) {
 		}
 
 		err := ambiguityError(words[0], option.Word)
-		if args.verb != "put" || option.Position > 0 || program.IsTerminal(os.Stdin) {
+		if args.verb != "put" || option.Position > 0 || terminal.Is(os.Stdin) {
 			return kvArgs{}, err
 		}
 		args.doubt = err

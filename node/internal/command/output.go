@@ -10,7 +10,7 @@ import (
 	"strconv"
 
 	"github.com/dengine/dengine/internal/files/durable"
-	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/internal/program/terminal"
 	"golang.org/x/sys/unix"
 )
 
@@ -93,7 +93,7 @@ func (o output) writesTo(w io.Writer) bool {
 	return o.stream == w || os.SameFile(statWriter(o.stream), statWriter(w))
 }
 
-func (o output) isTerminal() bool { return program.IsTerminal(o.stream) }
+func (o output) isTerminal() bool { return terminal.Is(o.stream) }
 
 // hasContents reports whether o is a stream into a regular file that already contains something.
 func (o output) hasContents() bool {

@@ -1,4 +1,4 @@
-package program_test
+package terminal_test
 
 import (
 	"io"
@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/internal/program/terminal"
 )
 
 func TestNullDeviceIsNotATerminal(t *testing.T) {
@@ -22,8 +23,8 @@ func TestNullDeviceIsNotATerminal(t *testing.T) {
 		"output to /dev/null": program.NewOutput(null),
 		"output to a buffer":  program.NewOutput(new(strings.Builder)),
 	} {
-		if program.IsTerminal(stream) {
-			t.Errorf("IsTerminal(%s) = true, want false", name)
+		if terminal.Is(stream) {
+			t.Errorf("Is(%s) = true, want false", name)
 		}
 	}
 }

@@ -1,4 +1,6 @@
-package program
+// Package terminal recognises terminals. It is separate from package program so that the launcher can use it
+// without depending on the settings.
+package terminal
 
 import (
 	"io"
@@ -7,9 +9,9 @@ import (
 	"github.com/mattn/go-isatty"
 )
 
-// IsTerminal reports whether stream is a terminal, or has a File method that returns one. Other
+// Is reports whether stream is a terminal, or has a File method that returns one. Other
 // character devices, such as /dev/null, are not terminals.
-func IsTerminal(stream io.Writer) bool {
+func Is(stream io.Writer) bool {
 	if wrapper, ok := stream.(interface{ File() *os.File }); ok {
 		stream = wrapper.File()
 	}
