@@ -1,6 +1,7 @@
 package command
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -8,9 +9,11 @@ import (
 	"net/url"
 	"os"
 	"syscall"
+	"time"
 
 	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 )
 
@@ -18,10 +21,32 @@ import (
 // that the cluster goes back to an older copy of its data.
 const maxSideFiles = 100
 
+// A backupCopier writes a backup that it receives from a node.
+type backupCopier struct {
+	asJSON bool
+	pause  func(time.Duration) // see disk.Paced
+}
+
+// copy copies the backup in src to dst. It paces writes to a file, which may share its disk with a log.
+func (c backupCopier) copy(dst io.Writer, src io.Reader) (backup.Info, error) {
+	if stat := statWriter(dst); stat == nil || !stat.Mode().IsRegular() {
+		return recovery.CopyBackup(dst, src, c.asJSON)
+	}
+
+	// Collect each chunk first, or the node's pauses would count as writing and lengthen ours.
+	f := dst.(*os.File)
+	w := bufio.NewWriterSize(disk.Paced(f, func() error { return disk.WriteOut(f) }, c.pause), disk.ChunkBytes)
+	info, err := recovery.CopyBackup(w, src, c.asJSON)
+	if err != nil {
+		return info, err
+	}
+	return info, w.Flush()
+}
+
 // saveBackupFile writes the backup in src to path, unless that could destroy data that it lacks. A node
 // that has lost its disk may be the new backup's source, but so may a cluster that is now in use, so it
 // is then saved beside path, and the error says so.
-func saveBackupFile(path string, src io.Reader, asJSON bool) (backup.Info, error) {
+func saveBackupFile(path string, src io.Reader, copier backupCopier) (backup.Info, error) {
 	info, src, err := peekBackup(src)
 	if err != nil {
 		return info, err
@@ -32,11 +57,11 @@ func saveBackupFile(path string, src io.Reader, asJSON bool) (backup.Info, error
 
 	conflict := checkReplaceable(path, info)
 	if conflict == nil {
-		return info, replaceBackup(path, src, info, asJSON)
+		return info, replaceBackup(path, src, info, copier)
 	}
 
 	side := sidePath(path, info)
-	if err := replaceBackup(side, src, info, asJSON); err != nil {
+	if err := replaceBackup(side, src, info, copier); err != nil {
 		return info, fmt.Errorf("%w, and it could not be saved beside that file: %w", conflict, err)
 	}
 	return info, fmt.Errorf("%w; kept that file, and saved the new backup as %s. "+
@@ -61,9 +86,9 @@ func sidePath(path string, info backup.Info) string {
 }
 
 // replaceBackup writes the backup in src to path.
-func replaceBackup(path string, src io.Reader, info backup.Info, asJSON bool) error {
+func replaceBackup(path string, src io.Reader, info backup.Info, copier backupCopier) error {
 	return durable.Write(path, 0o600, func(f *os.File) error {
-		if _, err := recovery.CopyBackup(f, src, asJSON); err != nil {
+		if _, err := copier.copy(f, src); err != nil {
 			return err
 		}
 		return checkReplaceable(path, info) // another host may have written it in the meantime

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -85,7 +86,7 @@ func TestBackupReplacesOnlyWhatItFollows(t *testing.T) {
 			{"predecessor", history{upTo("b", 90, 6), upTo("a", 60, 3)}, "f.b"},
 			{"ID with a slash", history{upTo("/y", 1, 1)}, "f.%2Fy"},
 		} {
-			_, err := saveBackupFile(path, backupOf(t, step.history), asJSON)
+			_, err := saveBackupFile(path, backupOf(t, step.history), backupCopier{asJSON, time.Sleep})
 
 			wantErr := ""
 			if step.file != "f" {
@@ -120,7 +121,7 @@ func TestBackupKeepsFileWhoseHistoryIsUnknown(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			_, err := saveBackupFile(path, backupOf(t, history{upTo("a", 60, 1)}), false)
+			_, err := saveBackupFile(path, backupOf(t, history{upTo("a", 60, 1)}), backupCopier{pause: time.Sleep})
 
 			checkError(t, "backup", err, "kept that file, and saved the new backup as "+path+".a.")
 			if got, _ := os.ReadFile(path); string(got) != contents {

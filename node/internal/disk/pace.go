@@ -10,7 +10,7 @@ import (
 // of megabytes of I/O, and every log append would have to wait behind it. To avoid this, we write
 // snapshots in chunks, flushing each one and then pausing to let appends through.
 const (
-	chunkBytes  = 256 << 10
+	ChunkBytes  = 256 << 10             // how much Paced writes between pauses
 	pauseFactor = 3                     // length of a pause relative to the preceding write
 	maxPause    = 25 * time.Millisecond // pauses alone never throttle writes below 10 MB/s
 )
@@ -44,7 +44,7 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 			w.chunkStart = time.Now()
 		}
 
-		end := min(len(b), written+chunkBytes-w.chunkLen)
+		end := min(len(b), written+ChunkBytes-w.chunkLen)
 		n, err := w.dst.Write(b[written:end])
 		written += n
 		w.chunkLen += n
@@ -52,7 +52,7 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 			return written, err
 		}
 
-		if w.chunkLen == chunkBytes {
+		if w.chunkLen == ChunkBytes {
 			w.chunkLen = 0
 			if err := w.flush(); err != nil {
 				return written, err
@@ -61,6 +61,35 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 		}
 	}
 	return written, nil
+}
+
+const (
+	busyCheckInterval = 50 * time.Millisecond
+	busyPeriod        = time.Second // how long a log counts as busy after it has grown
+)
+
+// WhileBusy returns a pause function for Paced that only calls pause if the log has grown recently.
+// index returns the log's current position. If it fails, the log is assumed to be busy.
+func WhileBusy(index func() (uint64, error), pause func(time.Duration)) func(time.Duration) {
+	last, _ := index() // after an error, the next result counts as growth
+	checkedAt := time.Now()
+	var busyUntil time.Time
+
+	return func(d time.Duration) {
+		// While the log is known to be busy, there is nothing to learn.
+		if now := time.Now(); now.Sub(checkedAt) >= busyCheckInterval && !now.Before(busyUntil) {
+			current, err := index()
+			checkedAt = time.Now()
+			if err != nil || current != last {
+				busyUntil = checkedAt.Add(busyPeriod)
+			}
+			last = current
+		}
+
+		if time.Now().Before(busyUntil) {
+			pause(d)
+		}
+	}
 }
 
 // ShrinkBytes is the number of bytes that Shrink frees in each step.

@@ -2,6 +2,7 @@ package disk
 
 import (
 	"bytes"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,12 +29,12 @@ func (s *slowSink) pause(d time.Duration) { s.pauses = append(s.pauses, d) }
 // three times as long as the chunk took to write, capped at maxPause.
 func TestPacedWriterFlushesAndPausesAfterEachChunk(t *testing.T) {
 	t.Parallel()
-	const length = 10*chunkBytes + 17
+	const length = 10*ChunkBytes + 17
 	for _, tt := range []struct {
 		flushLatency, pause time.Duration
 		writeSizes          []int // bytes per Write call
 	}{
-		{2 * time.Millisecond, 6 * time.Millisecond, []int{1000, chunkBytes, 3*chunkBytes + 1, length}},
+		{2 * time.Millisecond, 6 * time.Millisecond, []int{1000, ChunkBytes, 3*ChunkBytes + 1, length}},
 		{time.Second, maxPause, []int{length}},
 	} {
 		for _, n := range tt.writeSizes {
@@ -56,11 +57,11 @@ func TestPacedWriterFlushesAndPausesAfterEachChunk(t *testing.T) {
 				if !bytes.Equal(s.Bytes(), data) {
 					t.Errorf("%d-byte writes: data received by the sink differs from the input", n)
 				}
-				if s.maxChunk > chunkBytes {
-					t.Errorf("%d-byte writes: largest chunk = %d bytes, want at most %d", n, s.maxChunk, chunkBytes)
+				if s.maxChunk > ChunkBytes {
+					t.Errorf("%d-byte writes: largest chunk = %d bytes, want at most %d", n, s.maxChunk, ChunkBytes)
 				}
-				if unflushed := s.Len() - s.flushed; unflushed > chunkBytes {
-					t.Errorf("%d-byte writes: %d bytes left unflushed, want at most %d", n, unflushed, chunkBytes)
+				if unflushed := s.Len() - s.flushed; unflushed > ChunkBytes {
+					t.Errorf("%d-byte writes: %d bytes left unflushed, want at most %d", n, unflushed, ChunkBytes)
 				}
 				if len(s.pauses) != 10 {
 					t.Errorf("%d-byte writes: paused %d times, want 10", n, len(s.pauses))
@@ -73,4 +74,36 @@ func TestPacedWriterFlushesAndPausesAfterEachChunk(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestWhileBusyPausesOnlyAfterLogHasGrown(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var index uint64 = 7
+		var err error
+		var paused time.Duration
+		pause := WhileBusy(func() (uint64, error) { return index, err }, func(d time.Duration) { paused = d })
+
+		for _, step := range []struct {
+			name  string
+			after time.Duration
+			index uint64
+			err   error
+			want  time.Duration
+		}{
+			{"idle log", busyCheckInterval, 7, nil, 0},
+			{"first write", busyCheckInterval, 8, nil, maxPause},
+			{"gap between writes", busyPeriod / 2, 8, nil, maxPause},
+			{"more writes", busyPeriod, 9, nil, maxPause},
+			{"idle again", busyPeriod, 9, nil, 0},
+			{"node does not answer", busyCheckInterval, 9, os.ErrDeadlineExceeded, maxPause},
+		} {
+			index, err, paused = step.index, step.err, 0
+			time.Sleep(step.after)
+			pause(maxPause)
+			if paused != step.want {
+				t.Errorf("%s: pause = %v, want %v", step.name, paused, step.want)
+			}
+		}
+	})
 }

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/program/buildinfo"
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
@@ -50,9 +49,14 @@ type Info struct {
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
 }
 
-// Write writes a backup of view to w, recording lineage in the header. The output is paced so that
-// it does not hold up the node's own writes.
+// Write writes a backup of view to w, recording lineage in the header, as fast as w accepts it.
 func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view *kv.View) error {
+	return WritePaced(ctx, w, lineage, view, func(time.Duration) {})
+}
+
+// WritePaced is like Write, but calls pause as disk.Paced does, so that the backup need not hold up the
+// node's own writes.
+func WritePaced(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view *kv.View, pause func(time.Duration)) error {
 	info, err := json.Marshal(Info{
 		Cluster: lineage[0].Cluster,
 		Index:   view.Index(),
@@ -67,12 +71,11 @@ func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view
 	}
 
 	sum := sha256.New()
-	w = disk.Paced(w, ctx.Err, func(d time.Duration) { clock.Sleep(ctx, d) })
 	hashed := io.MultiWriter(w, sum)
 	if _, err := fmt.Fprintf(hashed, "%s%s\n", magic, info); err != nil {
 		return err
 	}
-	if _, err := view.WriteTo(hashed); err != nil {
+	if _, err := view.WriteTo(disk.Paced(hashed, ctx.Err, pause)); err != nil {
 		return err
 	}
 
