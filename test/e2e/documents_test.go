@@ -166,8 +166,7 @@ func TestOperations(t *testing.T) {
 	doc.runCommand("n1", kvOnHost+"delete --prefix col", []string{"deleted 1 key"})
 	doc.runExcerpt(doc.excerptFrom("## Undoing a mistaken delete"))
 
-	doc.text = readPages(t, "docs/operating/recovery.md")
-	doc.runExcerpt(doc.excerpt("# Recovery", "## Old nodes that return")) // the TestGuide tests follow the rest
+	doc.runExcerpt(readPages(t, "docs/operating/recovery.md")) // the TestGuide tests follow fences.md
 
 	doc.hosts.run("n1", "nft list table inet users_own # must survive the guide's firewall step")
 	checkFirewall(t, doc.hosts)

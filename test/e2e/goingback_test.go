@@ -13,9 +13,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// These tests follow "Going back after moving data aside" in docs/operating/recovery.md on simulated hosts.
+// These tests follow "Going back after moving data aside" in docs/operating/fences.md on simulated hosts.
 
-const goingBackHeading = "### Going back after moving data aside"
+const goingBackHeading = "## Going back after moving data aside"
 
 // Once n3's disk is gone, the only old copy of a write is in the data that recover kept on n2.
 func TestGuideGoesBackToDataThatRecoverKept(t *testing.T) {
@@ -123,7 +123,7 @@ func exportAllOldData(doc *document) (exports []exportHeader) {
 		}
 	}
 
-	doc.runExcerpt(doc.excerptFrom(goingBackHeading))
+	doc.runExcerpt(doc.excerpt(goingBackHeading, "\n## "))
 	out := h.output("n1", doc.excerpt("grep -Hm1", "\n"))
 	if strings.Contains(out, `"key"`) {
 		t.Fatalf("the list of exports contains the cluster's secret key:\n%s", out)
@@ -140,7 +140,7 @@ func exportAllOldData(doc *document) (exports []exportHeader) {
 
 // chooseExport returns the given cluster's newest export, comparing fields in the order that step 3 names them.
 func chooseExport(doc *document, exports []exportHeader, cluster string) exportHeader {
-	rules := regexp.MustCompile(`highest (term|index)`).FindAllString(doc.excerptFrom(goingBackHeading), -1)
+	rules := regexp.MustCompile(`highest (term|index)`).FindAllString(doc.excerpt(goingBackHeading, "\n## "), -1)
 	rank := func(e exportHeader) (values []uint64) {
 		fields := map[string]uint64{"highest term": e.Term, "highest index": e.Index}
 		for _, rule := range rules {

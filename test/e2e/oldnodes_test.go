@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// These tests follow "Old nodes that return" in docs/operating/recovery.md on simulated hosts.
+// These tests follow "Old nodes that return" in docs/operating/fences.md on simulated hosts.
 
 const kvOnHost = "dengine-node kv --at /var/lib/dengine "
 
@@ -52,7 +52,7 @@ func TestGuideFindsLostWritesAfterRestore(t *testing.T) {
 // Empty output means that nothing was lost, so comparing a binary backup must print something.
 func TestGuideComparisonReportsBinaryFiles(t *testing.T) {
 	t.Parallel()
-	doc := openDocument(t, "docs/operating/recovery.md")
+	doc := openDocument(t, "docs/operating/fences.md")
 	doc.runConsoleBlock(`
 $ dengine-up --nodes 1 --lb none --data-dir cluster
 ready after
@@ -78,7 +78,7 @@ func TestGuideStopsNodesBeforeMovingDataAside(t *testing.T) {
 	doc.runExcerpt(doc.excerpt("## Restoring\n", "\n### "))
 	load := startGuideLoad(doc)
 
-	rejoin := doc.excerpt("4. **If a node has not rejoined yet", "\n### ")
+	rejoin := doc.excerpt("4. **If a node has not rejoined yet", "\n## ")
 	for _, host := range []string{"n1", "n2", "n3"} {
 		doc.runExcerpt(strings.ReplaceAll(rejoin, "n1$", host+"$"))
 		doc.runCommand(host, kvOnHost+"get colour", []string{"blue"})
@@ -108,7 +108,7 @@ func TestGuideLiftsFence(t *testing.T) {
 	startFenced(doc, "n1")
 	startFenced(doc, "n3")
 
-	doc.runExcerpt(doc.excerpt("### Lifting a fence", "\n### "))
+	doc.runExcerpt(doc.excerpt("## Lifting a fence", "\n## "))
 
 	doc.runCommand("lb", "curl 10.0.0.9:8080/kv/balance", []string{`{"value":"40"}`})
 }
@@ -116,7 +116,8 @@ func TestGuideLiftsFence(t *testing.T) {
 // installForRecovery installs a cluster with a few keys, and returns the guides for repairing it.
 func installForRecovery(t *testing.T) *document {
 	t.Helper()
-	doc := openDocument(t, "docs/operating/install.md", "docs/operating/backups.md", "docs/operating/recovery.md")
+	doc := openDocument(t, "docs/operating/install.md", "docs/operating/backups.md",
+		"docs/operating/recovery.md", "docs/operating/fences.md")
 	doc.hosts = startHosts(t, doc.programs)
 	doc.runExcerpt(doc.excerpt("## Starting the nodes", "## Running two balancers"))
 
@@ -199,7 +200,7 @@ func findLostWrites(doc *document, want []string) {
 	startFenced(doc, "n1")
 
 	exportOldData(doc, "n3", "/var/lib/dengine.old-*", "old-n3.json")
-	doc.runExcerpt(doc.excerpt("### Finding lost writes", "\n### "))
+	doc.runExcerpt(doc.excerpt("## Finding lost writes", "\n## "))
 
 	compare := doc.excerpt("diff start.json", "\n")
 	for _, export := range []string{"old-n1.json", "old-n3.json"} {
@@ -234,7 +235,7 @@ func stopGuideLoad(doc *document, load *harness.Process) {
 // exportOldData follows the guide to export a directory on host, and copies the file to n1.
 func exportOldData(doc *document, host, dir, file string) {
 	adapt := strings.NewReplacer("/var/lib/dengine.old-XXXX", dir, "old-n3.json", file, "n3", host)
-	doc.runExcerpt(adapt.Replace(doc.excerpt("### Reading data that was moved aside", "\n### ")))
+	doc.runExcerpt(adapt.Replace(doc.excerpt("## Reading data that was moved aside", "\n## ")))
 	copyBetweenHosts(doc.hosts, file, host, "n1")
 }
 

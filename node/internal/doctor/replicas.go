@@ -195,7 +195,7 @@ func (c cluster) checkReplicas() Check {
 	}
 
 	const consequence = "Reads and backups may return incorrect data. The usual cause is faulty memory or a data directory that was restored from a copy."
-	const seeDocs = `See "A replica differs" in docs/operating/recovery.md for the full procedure.`
+	const seeDocs = `See "A replica differs" in docs/operating/troubleshooting.md for the full procedure.`
 	var groups []string
 	for hash, agreeing := range byHash {
 		if len(agreeing) > len(compared)/2 {

@@ -88,7 +88,7 @@ func checkNotFenced(d *datadir.Dir) error {
 	return fmt.Errorf("%w: cluster %s replaced the one in %s, and may have writes that this node is missing. "+
 		"Start that cluster's nodes or, if it has lost its majority, recover one of those. "+
 		"Only if all of its data is gone or unwanted, lift the fence by deleting %s, and run recover again. "+
-		`See "Lifting a fence" in docs/operating/recovery.md`,
+		`See "Lifting a fence" in docs/operating/fences.md`,
 		standing.ErrFenced, f.Successor.Cluster, d.Path, d.File(fenceFile))
 }
 
@@ -105,10 +105,10 @@ func (g *Guard) reportFence() {
 	if index > f.Successor.Index || term > f.Successor.Term { // we have entries that the successor may be missing
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
 			`save them to a new file first by running "backup --stale" on this node, ` +
-			`and reapply them as described under "Old nodes that return" in docs/operating/recovery.md. `
+			`and reapply them as described under "Old nodes that return" in docs/operating/fences.md. `
 	}
 	reason += fmt.Sprintf("To join the new cluster, stop this node, move the data in %s aside and restart it. "+
-		`To keep the old cluster instead, follow the steps under "Lifting a fence" in docs/operating/recovery.md`,
+		`To keep the old cluster instead, follow the steps under "Lifting a fence" in docs/operating/fences.md`,
 		g.cfg.Dir.Path)
 
 	g.cfg.Standing.Set(standing.Superseded, reason)
