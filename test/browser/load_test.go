@@ -35,8 +35,8 @@ func TestPageExplainsWhereRequestsGo(t *testing.T) {
 	}
 }
 
-// The balancer's reports from the nodes are never equally old, so their log indexes say nothing about lag.
-func TestLagIsWhatFollowerReports(t *testing.T) {
+// The nodes' reports are never equally old, so the page leaves it to the balancer to work out the lag.
+func TestLagIsWhatBalancerReports(t *testing.T) {
 	t.Parallel()
 	b, _ := openCluster(t)
 	follower := followerOf(b.waitForNewLeader("none"))

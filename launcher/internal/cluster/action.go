@@ -287,16 +287,15 @@ func (c *Cluster) setPaused(ch *child, run *process.Run, pause bool) (string, er
 		return "", reject("not_paused", "%s is not paused", ch.Name)
 	}
 
-	kind := report.EventResume
-	outcome := "resumed"
-	if pause {
-		kind = report.EventPause
-		outcome = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
+	if !pause {
+		c.monitor.SetReachability(ch.Name, report.EventResume) // first, or it would ignore the node's next report
+		return fmt.Sprintf("%s (pid %d) was resumed", ch.Name, run.PID), run.SetPaused(false)
 	}
 
-	c.monitor.SetReachability(ch.Name, kind)
-	err := run.SetPaused(pause)
-	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, outcome), err
+	// The pause is timed from the signal, because finding the process's descendants can take a while.
+	err := run.SetPaused(true)
+	c.monitor.SetReachability(ch.Name, report.EventPause)
+	return fmt.Sprintf("%s (pid %d) was paused; resume it with: %s resume %[1]s", ch.Name, run.PID, c.cfg.Command), err
 }
 
 // startChild starts a process and waits for it to become ready. If there is no majority, no node

@@ -77,7 +77,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 		switch action {
 		case "partition":
 			if !f.partitioned {
-				c.monitor.SetReachability(name, report.EventPartition)
+				defer c.monitor.SetReachability(name, report.EventPartition) // timed from when the relays cut it off
 			}
 			f.partitioned = true
 		case "slow":

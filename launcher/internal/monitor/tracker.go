@@ -154,21 +154,26 @@ var reachabilityText = map[report.EventKind]string{
 // be a key in reachabilityText.
 func (t *tracker) setReachability(now time.Time, name string, kind report.EventKind) {
 	if n := t.node(name); n != nil {
+		wasReachable := n.isReachable()
 		switch kind {
 		case report.EventPause:
 			n.paused = true
-			n.SilencedAt = now
 			n.Up = false
 			n.Report = healthcheck.Report{} // the last report is now stale
 		case report.EventResume:
 			n.paused = false
 		case report.EventPartition:
 			n.partitioned = true
-			n.SilencedAt = now
 		case report.EventHeal:
 			n.partitioned = false
 			n.primarySince = now
 			n.lastSeenPrimary = now
+		}
+
+		if n.isReachable() {
+			n.SilencedAt = time.Time{}
+		} else if wasReachable {
+			n.SilencedAt = now
 		}
 	}
 

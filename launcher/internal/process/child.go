@@ -354,6 +354,7 @@ func (c *Child) Status() Status {
 	}
 
 	s.Started = r.startedAt
+	s.Stopped = r.cause == Stopped
 	if r.result == nil {
 		s.State = StateRunning
 		s.PID = r.PID

@@ -30,6 +30,8 @@ type Status struct {
 	Exit    *Exit      `json:"exit,omitempty"`    // how the process exited; nil while it is running
 	Log     string     `json:"log"`               // path of the log file
 	Uptime  float64    `json:"uptime_s,omitzero"` // seconds since Started; zero if the process has exited
+
+	Stopped bool `json:"-"` // a command has told it to stop, although it may still be running
 }
 
 // Describe returns the state and any exit status, for example "exited (code 1)".

@@ -13,6 +13,8 @@ type PageStatus struct {
 	Command string               `json:"command"` // dengine-up invocation that selects this cluster
 	Load    string               `json:"load"`    // command that starts a load
 	Faults  map[string]NodeFault `json:"faults"`  // by node name; healthy nodes are omitted
+
+	Stopped []string `json:"stopped"` // nodes that were told to stop, including any that are still shutting down
 }
 
 // A NodeFault describes a node that is not running normally.
@@ -21,7 +23,7 @@ type NodeFault struct {
 	Detail string   `json:"detail"` // for example, "killed (SIGKILL)"
 	Undo   []string `json:"undo"`   // actions that bring the node back, in order
 
-	Since time.Time `json:"since,omitzero"` // when the node was last paused or cut off
+	Since time.Time `json:"since,omitzero"` // when the node was paused or cut off
 }
 
 // ForPage returns the live page's view of s. command is the dengine-up invocation.
@@ -30,6 +32,9 @@ func (s Status) ForPage(command string) PageStatus {
 	for _, n := range s.Nodes {
 		if f := n.fault(); f.Kind != "" {
 			page.Faults[n.Name] = f
+		}
+		if n.Stopped {
+			page.Stopped = append(page.Stopped, n.Name)
 		}
 	}
 	return page

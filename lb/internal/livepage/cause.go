@@ -16,13 +16,13 @@ const (
 	stepDownPollInterval = 5 * time.Millisecond
 )
 
-// awaitCause briefly waits to learn what became of the leader, if it has just been lost or replaced. Otherwise,
-// the page would list the takeover before its cause, or take an orderly transfer for a failure.
+// awaitCause briefly waits to learn why the leader has changed, if it just has. Otherwise, the page would
+// list the takeover before its cause, or take an orderly transfer for a failure.
 func (p *Page) awaitCause() {
 	p.mu.Lock()
 	leader := p.current.node(p.current.Leader)
 	p.mu.Unlock()
-	if leader.backend == nil || leader.backend == p.proxy.Registry.View().Writer() {
+	if leader.backend == p.proxy.Registry.View().Writer() {
 		return
 	}
 

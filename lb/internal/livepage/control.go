@@ -64,7 +64,7 @@ func (p *Page) pressButton(ctx *fasthttp.RequestCtx, name, button string) {
 	// Polling first also avoids leaving a command for a hung launcher to find later.
 	launcher, err := p.pollLauncher(p.proxy.DialCtx)
 	if err != nil {
-		p.reportNoLauncher(ctx, err)
+		p.reportNoLauncher(ctx, err, "dengine-up is not responding, so nothing was done")
 		return
 	}
 
@@ -101,7 +101,7 @@ func (p *Page) runCommands(ctx *fasthttp.RequestCtx, name string, commands []str
 		target := "http://launcher/processes/" + url.PathEscape(name) + "/" + command
 		status, body, err := p.control.request(commandCtx, http.MethodPost, target)
 		if err != nil {
-			p.reportNoLauncher(ctx, err)
+			p.reportNoLauncher(ctx, err, "dengine-up did not respond, but may still carry out the command")
 			return
 		}
 		p.log.Info("received a command from the live page",
@@ -116,7 +116,7 @@ func (p *Page) runCommands(ctx *fasthttp.RequestCtx, name string, commands []str
 	}
 }
 
-func (p *Page) reportNoLauncher(ctx *fasthttp.RequestCtx, err error) {
+func (p *Page) reportNoLauncher(ctx *fasthttp.RequestCtx, err error, message string) {
 	p.log.Warn("the launcher did not respond to a command", zap.ByteString("path", ctx.Path()), zap.Error(err))
-	protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher", "dengine-up is not responding: "+err.Error()).Write(ctx)
+	protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher", message).Write(ctx)
 }

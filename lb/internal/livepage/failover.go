@@ -4,6 +4,10 @@ package livepage
 // were held complete within this time.
 const settleMillis = 1000
 
+// minStartupOutageMillis is how long finding the first leader must take to count as an outage, unless
+// requests were lost.
+const minStartupOutageMillis = 2000
+
 // A failover is a period without a leader and its effect on requests. It keeps its own totals,
 // because it can be older or longer than the history of samples.
 type failover struct {
@@ -38,7 +42,7 @@ func nextFailover(prev, cur state, lastLeader string) *failover {
 
 	var f failover
 	switch {
-	case cur.Leader != "" && lastLeader == "":
+	case cur.Leader != "" && lastLeader == "" && !prev.Failover.wasOutage(cur.Since):
 		return nil // finding the first leader is not a failover
 	case !wasLeaderless && (cur.Leader == "" || tookOver):
 		f = startFailover(cur, lastLeader)
@@ -62,6 +66,11 @@ func nextFailover(prev, cur state, lastLeader string) *failover {
 		f.add(cur.Sample)
 	}
 	return &f
+}
+
+// wasOutage reports whether the wait for the first leader, which ended at end, is worth keeping. f may be nil.
+func (f *failover) wasOutage(end int64) bool {
+	return f != nil && (end-f.Start >= minStartupOutageMillis || f.LastLoss > 0)
 }
 
 // startFailover returns the failover that begins with the loss of the named leader. The balancer notices a

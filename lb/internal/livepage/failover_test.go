@@ -23,7 +23,7 @@ type timeline struct {
 // newTimeline returns a timeline in which n1 has been the leader for a second.
 func newTimeline() *timeline {
 	l := &timeline{now: time.UnixMilli(1_000_000)}
-	l.history = history{prev: counters{at: l.now}, up: make(map[string]bool)}
+	l.history = history{prev: counters{at: l.now}, troubles: make(map[string]trouble)}
 	l.setLeader("", 0)
 	l.setLeader("n1", 5)
 	l.sampleAfter(time.Second)
@@ -104,6 +104,32 @@ func TestOutageReplacesFailoverAndCountsAllItsLosses(t *testing.T) {
 	want.Node, want.End, want.Gap = "n2", l.since, 600_001
 	if diff := cmp.Diff(want, l.state.Failover); diff != "" {
 		t.Errorf("failover mismatch (-want +got):\n%s", diff)
+	}
+}
+
+func TestOutageAtStartupIsKept(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		wait   time.Duration
+		errors uint64
+	}{
+		"long":        {wait: 2500 * time.Millisecond},
+		"with errors": {wait: time.Second, errors: 1},
+	} {
+		l := &timeline{now: time.UnixMilli(1_000_000), history: history{troubles: make(map[string]trouble)}}
+		l.setLeader("", 0)
+		l.counters.errors = tt.errors
+		l.sampleAfter(tt.wait)
+		l.setLeader("n1", 0)
+		l.sampleAfter(time.Second)
+
+		want := event{At: l.since, Kind: "leader", Node: "n1", Gap: float64(tt.wait.Milliseconds() + 1)}
+		if diff := cmp.Diff([]event{want}, l.history.events); diff != "" {
+			t.Errorf("%s: events mismatch (-want +got):\n%s", name, diff)
+		}
+		if l.state.Failover == nil {
+			t.Errorf("%s: the outage is not the last failover", name)
+		}
 	}
 }
 

@@ -30,6 +30,8 @@ type state struct {
 	Voters   int     `json:"voters"`  // zero if no node has reported the membership
 	Nodes    []node  `json:"nodes"`
 
+	LogRate float64 `json:"log_rate"` // entries that the leader has recently applied per second
+
 	StandIn string `json:"stand_in,omitempty"` // the replica that receives writes while the leader is unreachable
 
 	// Outdated is set if the balancer has been stalled and has not had time to check the nodes since.
@@ -76,7 +78,7 @@ type node struct {
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
-	Lag      uint64 `json:"lag"`     // as the node reports it, because two nodes' reports are never equally old
+	Lag      uint64 `json:"lag"`     // entries that it was missing when its report arrived
 	Streams  int64  `json:"streams"` // open client connections in TCP mode
 
 	// Served holds the reads and writes that the node answered in the latest sample. It is nil if the
@@ -105,7 +107,7 @@ type sample struct {
 // An event records a change in the cluster.
 type event struct {
 	At   int64  `json:"at"`
-	Kind string `json:"kind"`           // leader, silent, down, up, joined, left or stalled
+	Kind string `json:"kind"`           // leader, silent, down, stopped, up, joined, left or stalled
 	Node string `json:"node,omitempty"` // the affected node, or the new leader
 
 	// For leader events, these fields give the previous leader, the new term and the time spent
@@ -134,8 +136,9 @@ type counters struct {
 type history struct {
 	prev       counters // as of the last sample
 	lastLeader string
-	resumedAt  int64           // when the balancer's latest stall ended
-	up         map[string]bool // whether each node is up; absent if it never has been
+	resumedAt  int64              // when the balancer's latest stall ended
+	troubles   map[string]trouble // the last one listed for each node; absent if it has never been up
+	progress   progress
 	faults     faultMemory
 	samples    []sample
 	events     []event
@@ -159,6 +162,8 @@ func (h *history) record(prev state, cur *state, c *counters) {
 			cur.Nodes[i].Served = new(h.prev.served[n.Name])
 		}
 	}
+
+	h.progress.measureLag(cur)
 
 	if cur.Voters == 0 { // no node is up to report the membership
 		cur.Voters = prev.Voters
@@ -235,30 +240,17 @@ func (h *history) addEvents(prev, cur state) (events []event) {
 	for _, n := range cur.Nodes {
 		known := missing[n.Name]
 		delete(missing, n.Name)
-		wasUp, wasEverUp := h.up[n.Name]
-		isDown := n.State == string(routing.StateDown)
-		switch {
-		case !known && prev.At > 0:
+		if !known && prev.At > 0 {
 			events = append(events, event{Kind: "joined", Node: n.Name})
-		case n.isSilent && wasUp:
-			h.up[n.Name] = false
-			events = append(events, event{Kind: "silent", Node: n.Name, Fault: cur.fault(n.Name).Kind})
-		case isDown && wasUp:
-			h.up[n.Name] = false
-			events = append(events, event{Kind: "down", Node: n.Name, Reason: n.Reason, Fault: cur.fault(n.Name).Kind})
-		case n.isSilent, isDown, wasUp:
-		case wasEverUp: // don't wait until it is ready, which can take an election that its return causes
-			h.up[n.Name] = true
-			events = append(events, event{Kind: "up", Node: n.Name})
-		case n.State == string(routing.StateUp):
-			h.up[n.Name] = true
+		} else if e, ok := h.trackTrouble(cur, n); ok {
+			events = append(events, e)
 		}
 	}
 
 	for _, n := range prev.Nodes {
 		if missing[n.Name] {
 			events = append(events, event{Kind: "left", Node: n.Name})
-			delete(h.up, n.Name)
+			delete(h.troubles, n.Name)
 		}
 	}
 

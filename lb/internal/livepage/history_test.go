@@ -20,7 +20,7 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 		return out
 	}
 
-	h := history{up: make(map[string]bool)}
+	h := history{troubles: make(map[string]trouble)}
 	prev := state{}
 	for i, c := range []struct {
 		cur  state
@@ -70,7 +70,7 @@ func TestHistoryRecordsChangesInClusterState(t *testing.T) {
 
 func TestCausesAreRecordedBeforeEffects(t *testing.T) {
 	t.Parallel()
-	h := history{up: make(map[string]bool)}
+	h := history{troubles: make(map[string]trouble)}
 	prev := state{}
 	for i, cur := range []state{
 		{Nodes: []node{{Name: "n1", State: "up"}}, Leader: "n1", Since: 1},

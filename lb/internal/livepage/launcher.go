@@ -39,6 +39,7 @@ type launcherStatus struct {
 	Command string           `json:"command"` // dengine-up invocation that selects this cluster
 	Load    string           `json:"load"`    // command that starts a load
 	Faults  map[string]fault `json:"faults"`  // by node name
+	Stopped []string         `json:"stopped"` // nodes that were told to stop, including any that are still shutting down
 }
 
 // A fault describes a node that is not running normally.

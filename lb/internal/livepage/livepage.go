@@ -8,8 +8,8 @@
 // its browser reconnects.
 //
 // Hidden tabs close their event stream, because browsers allow only six connections to an address.
-// A tab reloads the history when it is shown again. Six pages that are all visible at once still
-// block the buttons.
+// A tab reloads the history when it is shown again. At most five visible pages open one, which leaves a
+// connection for the buttons.
 //
 // The page shows only what it knows. The browser draws everything from the latest state, which
 // expires after 3 s of silence, because a hung balancer causes no error. A balancer that was itself
@@ -104,7 +104,7 @@ func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Con
 		localOnly:  access.IsLoopback(addr),
 		control:    c,
 		log:        log,
-		history:    history{prev: counters{at: time.Now()}, up: make(map[string]bool)},
+		history:    history{prev: counters{at: time.Now()}, troubles: make(map[string]trouble)},
 		viewers:    make(map[*viewer]struct{}),
 	}
 	page.update(false)

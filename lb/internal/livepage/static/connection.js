@@ -7,10 +7,28 @@ import { maxSilence } from "./model.js";
 const reconnectMillis = 10000;
 const refusedMillis = 2000;
 
+// Browsers allow only six connections to an address, and the buttons need one of them.
+const maxStreams = 5;
+
+// takeSlot reserves one of the streams that all windows share. It returns a function that frees it, or null
+// if all are taken. Locks need localhost or HTTPS, but a page without either has no buttons.
+async function takeSlot() {
+  if (!navigator.locks) return () => {};
+
+  for (let i = 0; i < maxStreams; i++) {
+    const free = await new Promise(resolve => {
+      navigator.locks.request(`stream ${i}`, { ifAvailable: true }, lock => lock ? new Promise(resolve) : resolve(null));
+    });
+    if (free) return free;
+  }
+  return null;
+}
+
 // watch calls onHistory and onState with the balancer's messages. It calls onLoss with a problem (see
 // model.js) as soon as the latest state may be out of date.
 export function watch({ onHistory, onState, onLoss }) {
-  let stream, silenceTimer, reconnectTimer;
+  let stream, silenceTimer, reconnectTimer, freeSlot;
+  let attempt = 0; // increases with each change of visibility, which cancels a wait for a slot
 
   function reconnectIn(millis) {
     clearTimeout(reconnectTimer);
@@ -24,7 +42,18 @@ export function watch({ onHistory, onState, onLoss }) {
     reconnectIn(reconnectMillis);
   }
 
-  function connect() {
+  async function connect() {
+    if (!freeSlot) {
+      const ours = attempt;
+      const free = await takeSlot();
+      if (ours !== attempt) return free?.();
+      freeSlot = free;
+    }
+    if (!freeSlot) {
+      reconnectIn(refusedMillis);
+      return onLoss("crowded");
+    }
+
     stream?.close();
     stream = new EventSource("events");
     expectMessage();
@@ -42,10 +71,12 @@ export function watch({ onHistory, onState, onLoss }) {
     };
   }
 
-  // Browsers allow only six connections to an address, so streams in background tabs would block the
-  // buttons and new tabs.
+  // Background tabs leave their streams to the visible ones.
   function followVisibility() {
+    attempt++;
     stream?.close();
+    freeSlot?.();
+    freeSlot = null;
     clearTimeout(silenceTimer);
     clearTimeout(reconnectTimer);
     onLoss("connecting");

@@ -11,6 +11,7 @@ const failingMillis = 5000;
 
 const unit = () => model.balancer.tcp ? "new connection" : "request";
 const formatAge = millis => formatDuration(Math.floor(millis / 1000) * 1000);
+const formatAgo = millis => `${formatAge(millis < 60000 ? millis : millis - millis % 60000)} ago`;
 
 // renderFailover draws the card and returns a summary in a few words, or "" if it has no news.
 export function renderFailover() {
@@ -23,7 +24,7 @@ export function renderFailover() {
 }
 
 function describe(state) {
-  if (!model.live) return { figure: "–", sentences: ["Unknown until the balancer responds."] };
+  if (!model.live) return { figure: "–", sentences: [model.problem !== "crowded" && "Unknown until the balancer responds."] };
   if (!state.leader || state.majorityLost) return describeOutage(state);
   if (state.failover?.node) return describeFailover(state, state.failover);
 
@@ -39,7 +40,7 @@ function describe(state) {
 function describeOrigin(state) {
   const { started } = model.balancer;
   const age = state.at - started;
-  const when = age < 12 * 3600 * 1000 ? `at ${formatTime(started)}` : `${formatAge(age)} ago`;
+  const when = age < 12 * 3600 * 1000 ? `at ${formatTime(started)}` : formatAgo(age);
   return `This history starts when the balancer started, ${when}.`;
 }
 
@@ -77,9 +78,14 @@ function describeLosses({ errors, abandoned }) {
   ].filter(Boolean).join(", ");
 }
 
+function describeChange({ from, node }) {
+  if (!from) return `${node} became the ${leaderNoun()}`;
+  return from === node ? `${node} is the ${leaderNoun()} again` : `${node} took over from ${from}`;
+}
+
 function describeFailover(state, failover) {
-  const { from, node, gap, max_gap: maxGap, slowest_write: slowest } = failover; // slowest is 0 without writes, and in TCP mode
-  const change = from === node ? `${node} is the ${leaderNoun()} again` : `${node} took over from ${from}`;
+  const { from, gap, max_gap: maxGap, slowest_write: slowest } = failover; // slowest is 0 without writes, and in TCP mode
+  const change = describeChange(failover);
   const losses = describeLosses(failover);
   if (failover.unobserved) {
     const sentences = [`${change}.`, "The balancer was not running for some of that time, so it could not measure the failover."];
@@ -87,9 +93,10 @@ function describeFailover(state, failover) {
   }
 
   const age = state.at - failover.end;
-  const figure = maxGap > gap && slowest <= gap ? `Up to ${formatDuration(maxGap)}` : formatDuration(Math.max(gap, slowest));
+  const longest = (from ? "" : "At least ") + formatDuration(Math.max(gap, slowest));
+  const figure = maxGap > gap && slowest <= gap ? `Up to ${formatDuration(maxGap)}` : longest;
   const sentences = [
-    `${change} (${age < 1000 ? "just now" : `${formatAge(age)} ago`}).`,
+    `${change} (${age < 1000 ? "just now" : formatAgo(age)}).`,
     (gap || maxGap || !slowest) && `There was no ${leaderNoun()} for ${formatGap(failover)}.`,
     slowest && `The slowest write took ${formatDuration(slowest)}.`,
   ];

@@ -8,12 +8,17 @@ export function formatDuration(ms) {
   if (ms < 10) return `${+ms.toFixed(1)} ms`;
   if (ms < 1000) return `${Math.round(ms)} ms`;
   if (ms < 60000) return `${+(ms / 1000).toFixed(1)} s`;
-  if (ms < 2 * 3600000) return `${Math.round(ms / 60000)} min`;
-  return `${formatNumber(Math.round(ms / 3600000))} h`;
+
+  const seconds = Math.round(ms / 1000);
+  const parts = seconds < 3600
+    ? [[seconds / 60, "min"], [seconds % 60, "s"]]
+    : [[seconds / 3600, "h"], [seconds % 3600 / 60, "min"]];
+  return parts.filter(([n]) => n >= 1).map(([n, unit]) => `${formatNumber(Math.floor(n))} ${unit}`).join(" ");
 }
 
 // formatGap formats the time without a leader, which is a range if the balancer does not know when it began.
-export function formatGap({ gap = 0, max_gap: maxGap }) {
+export function formatGap({ from, gap = 0, max_gap: maxGap }) {
+  if (!from) return `at least ${formatDuration(gap)}`; // it began before the balancer started
   const [low, high] = [gap, maxGap || gap].map(formatDuration);
   return low === high ? low : `between ${low} and ${high}`;
 }

@@ -29,6 +29,10 @@ new IntersectionObserver(entries => byId("glance").hidden = entries.at(-1).isInt
 // describeProblem explains why the state of the cluster is unknown. last is the last known state, if any.
 function describeProblem(last) {
   if (model.problem === "connecting") return { headline: "Connecting…", sentences: ["Waiting for the balancer."], advice: [] };
+  if (model.problem === "crowded") {
+    const sentences = ["Your browser can show this page in only five windows at once.", "Close one of them, and this one will connect."];
+    return { headline: "Too many windows", sentences, advice: [] };
+  }
 
   const refused = model.problem === "refused";
   const sentences = [
@@ -87,7 +91,8 @@ function adviseOnFaults(state) {
   const node = unreachable.find(n => n.fault);
   if (node) {
     const commands = node.fault.undo.map(action => `${state.launcher.command} ${action} ${node.name}`);
-    return [`To bring ${node.name} back, run `, element("code", "", commands.join(" && "))];
+    const byCommand = element("span", "by-command", "run ", element("code", "", commands.join(" && ")));
+    return [`To bring ${node.name} back, `, element("span", "by-button", "press its Bring back button."), byCommand];
   }
 
   if (state.leader || !unreachable.length) return [];

@@ -37,6 +37,7 @@ function eventItem(event) {
     leader: describeLeaderChange(event),
     silent: `${event.node} ${fault ?? "stopped responding"}`,
     down: `${event.node} ${fault ?? "is down"}`,
+    stopped: `${event.node} was stopped`,
     up: `${event.node} is back`,
     joined: `${event.node} joined`,
     left: `${event.node} left`,

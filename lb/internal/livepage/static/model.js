@@ -14,7 +14,7 @@ export const model = {
   state: null, // the most recent state that was current when it arrived
 
   // Nothing in state may be presented as current unless live is true. Otherwise, problem says why:
-  // "connecting", "silent" or "refused".
+  // "connecting", "silent", "refused" or "crowded".
   live: false,
   problem: "connecting",
 };

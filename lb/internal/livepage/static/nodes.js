@@ -127,7 +127,7 @@ function describeLog(node) {
   if (!model.state.leader) return index; // the missing nodes may be further ahead
 
   // Under load, a node always has a few entries to apply.
-  const tolerance = 20 + (model.samples.at(-1)?.writes ?? 0) / 10;
+  const tolerance = 20 + model.state.log_rate / 10;
   if (node.lag > tolerance) return [...index, `, ${formatNumber(node.lag)} behind`];
 
   // A node that is not ready may not know how far the leader has got.

@@ -1,0 +1,65 @@
+package browser
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+)
+
+func TestLongOutageShowsItsSecondsAndRemedyAtEveryWidth(t *testing.T) {
+	t.Parallel()
+	b, up := openCluster(t)
+	run(t, up, "stop", "n1")
+	run(t, up, "stop", "n2")
+	b.waitForText("#events", "n2 was stopped")
+
+	b.waitFor(`(parse => !!(JSON.parse = text => {
+		const state = parse(text);
+		if (state.failover) state.failover.start = state.at - 92000;
+		return state;
+	}))(JSON.parse)`)
+	b.waitForText("#failover-figure", "1 min 32 s$")
+
+	for _, width := range []int64{1024, 390} {
+		b.do(chromedp.EmulateViewport(width, 844))
+		b.waitForText("header", "To bring n1 back, press its Bring back button")
+		b.waitFor(`(a => a.scrollHeight <= a.clientHeight)(document.querySelector("#advice"))`)
+		b.screenshot(fmt.Sprint("remedy at ", width))
+	}
+}
+
+func TestOutageBeforeBalancerStartedIsRemembered(t *testing.T) {
+	t.Parallel()
+	b, up := openCluster(t)
+	for _, name := range []string{"lb", "n1", "n2"} {
+		run(t, up, "kill", name)
+	}
+	b.waitForText("h1", "^No connection$")
+	run(t, up, "start", "lb")
+	b.waitForText("#failover-figure", `^At least ([2-9]|\d\d) s$`)
+
+	run(t, up, "start", "all")
+	b.waitForText("#failover-text", `^n\d became the leader .* There was no leader for at least \d`)
+	b.waitForText("#events", `is the leader in term \d+, after at least [\d.]+ s without a leader[^]*n1 is down`)
+}
+
+// Browsers allow six connections to an address, and each visible page keeps one open.
+func TestSixthWindowLeavesConnectionForButtons(t *testing.T) {
+	t.Parallel()
+	b, _ := openCluster(t)
+	follower := followerOf(b.waitForNewLeader("none"))
+
+	b.waitFor(`!!(window.popups = [])`)
+	for i := range 5 {
+		b.waitFor(`!!popups.push(window.open(location.href, "", "popup,width=300,height=300"))`)
+		b.waitFor(fmt.Sprintf(`/is the leader|Too many windows/.test(popups[%d].document.title)`, i))
+	}
+	b.waitFor(`popups[4].document.body.innerText.includes("Close one of them")`)
+
+	b.press("Kill " + follower)
+	b.waitForText(card(follower), "killed")
+
+	b.waitFor(`!popups[0].close()`)
+	b.waitFor(`popups[4].document.title.includes("is the leader")`)
+}
