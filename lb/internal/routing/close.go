@@ -1,6 +1,9 @@
 package routing
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // A CloseReason says why a connection must be closed. The values appear in logs and metrics.
 type CloseReason string
@@ -27,6 +30,10 @@ func (v *View) MustClose(be *Backend, writes bool) CloseReason {
 		}
 	}
 
+	if v.IsDengine && !v.spared[be] {
+		return Unreachable
+	}
+
 	// The backend has been removed, but it may have been added back under a different name.
 	if writes && v.LeaderIndex >= 0 && v.Writer().Pool.Addr != be.Pool.Addr {
 		return v.closeRemoved
@@ -36,7 +43,8 @@ func (v *View) MustClose(be *Backend, writes bool) CloseReason {
 
 // sameClosures reports whether a and b close the same connections.
 func sameClosures(a, b *View) bool {
-	return a.closeRemoved == b.closeRemoved && slices.EqualFunc(a.Nodes, b.Nodes, func(m, n Node) bool {
+	sameRemoved := a.closeRemoved == b.closeRemoved && maps.Equal(a.spared, b.spared)
+	return sameRemoved && slices.EqualFunc(a.Nodes, b.Nodes, func(m, n Node) bool {
 		return m.Backend == n.Backend && m.closeReaders == n.closeReaders && m.closeWriters == n.closeWriters
 	})
 }

@@ -14,7 +14,8 @@ import (
 // cannot check (inferredleader.go), and must show that they check tokens (tokens.go).
 type termArbiter struct {
 	*roster
-	order claimOrder
+	order   claimOrder
+	streams streamJudge
 
 	served   clusterChoice  // the cluster that receives requests
 	clusters []clusterState // every cluster seen in the latest reports
@@ -30,6 +31,7 @@ func newTermArbiter(r *roster) *termArbiter {
 	return &termArbiter{
 		roster:          r,
 		order:           newClaimOrder(),
+		streams:         streamJudge{make(perBackend[contact])},
 		aliases:         make(map[string]memberAlias),
 		warnedNoAddress: make(map[string]bool),
 		tokens:          r.cfg.Tokens,
@@ -51,6 +53,7 @@ func (a *termArbiter) reloaded(before Config) {
 
 func (a *termArbiter) observe(be *Backend, o healthcheck.Observation, now time.Time) bool {
 	a.order.observe(be, o, now)
+	a.streams.observe(be, o)
 	return true
 }
 
@@ -110,6 +113,7 @@ func (a *termArbiter) decide(old *View, now time.Time) (d decision) {
 	d.view.IsDengine = true
 	d.view.Cluster = a.served.id
 	d.view.ReplacedReason = a.served.replacedReason(a.addresses(), a.nodeReports(), a.clusters)
+	a.streams.decide(&d, now)
 	return d
 }
 

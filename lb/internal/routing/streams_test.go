@@ -1,0 +1,72 @@
+package routing
+
+import (
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+func TestOnlyConsistentlySlowChecksGiveStreamsMoreTime(t *testing.T) {
+	t.Parallel()
+	const slow = 500 * time.Millisecond
+	for name, tc := range map[string]struct {
+		took []time.Duration
+		want time.Duration
+	}{
+		"slow network": {[]time.Duration{slow, slow, slow}, 5 * time.Second},
+		"one pause":    {[]time.Duration{time.Millisecond, 2 * time.Second}, 3004 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runScript(t, scriptConfig(t, "nodes"), zap.NewNop(), func(s *script) {
+				s.do("a=leader@1")
+				c := s.find("c")
+				for _, took := range tc.took {
+					o := parseResult("c", "follows-a@1")
+					o.Took = took
+					s.do("c=follows-a@1")
+					s.observe(c, nil, o)
+				}
+
+				start := time.Now()
+				for _, event := range []string{"c=candidate@1", "+1s", "a=leader@1"} {
+					s.do(event)
+				}
+				for v := s.View(); v.MustClose(c, false) == ""; v = s.View() {
+					select {
+					case <-v.Changed:
+					case <-time.After(time.Minute):
+						t.Fatal("the streams were never closed")
+					}
+				}
+
+				if got := time.Since(start); got != tc.want {
+					t.Errorf("streams were closed after %v, want %v", got, tc.want)
+				}
+			})
+		})
+	}
+}
+
+// Transcripts cannot show this, because they take closed readers to mean closed writers.
+func TestWriteStreamGetsMoreTimeOnNodeThatShutsDown(t *testing.T) {
+	t.Parallel()
+	runScript(t, scriptConfig(t, "nodes"), zap.NewNop(), func(s *script) {
+		for _, event := range []string{"a=leader@1", "c=follows-a@1", "c=refused", "+1s", "a=leader@1", "+6999ms"} {
+			s.do(event)
+		}
+		c := s.find("c")
+		if s.View().MustClose(c, false) == "" {
+			t.Error("a read's stream is still open")
+		}
+		if s.View().MustClose(c, true) != "" {
+			t.Error("a write's stream was closed early")
+		}
+
+		s.do("+1ms")
+		if s.View().MustClose(c, true) == "" {
+			t.Error("a write's stream is still open")
+		}
+	})
+}
