@@ -2,10 +2,11 @@ package http1
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"math"
+	"strconv"
 	"strings"
+	"sync"
 )
 
 // ErrBadChunks is returned when a chunked body is malformed.
@@ -24,6 +25,7 @@ const (
 type Source interface {
 	io.Reader
 	io.ByteReader
+	Buffered() int // how many bytes can be read without waiting
 }
 
 // chunkState identifies the part of the encoding that a ChunkReader expects next.
@@ -59,27 +61,30 @@ type ChunkReader struct {
 	overhead  int        // bytes counted against maxOverhead
 }
 
-// Read implements io.Reader. It returns io.EOF only at the end of a complete body.
-func (r *ChunkReader) Read(p []byte) (int, error) {
-	for r.state != wantData {
-		switch r.state {
-		case finished:
-			return 0, io.EOF
-		case invalid:
-			return 0, ErrBadChunks
-		}
-
-		c, err := r.From.ReadByte()
-		if err != nil {
-			return 0, noEOF(err)
-		}
-		r.state = r.next(c)
-		r.overhead++
-		if r.overhead > maxOverhead {
-			r.state = invalid
+// Read implements io.Reader. It returns io.EOF only at the end of a complete body. It joins the chunks
+// that have already arrived, so that a proxy can forward them in one write, but never waits once it has data.
+func (r *ChunkReader) Read(p []byte) (total int, err error) {
+	for total < len(p) && err == nil {
+		switch {
+		case r.state == finished:
+			return total, io.EOF
+		case r.state == invalid:
+			return total, ErrBadChunks
+		case total > 0 && r.From.Buffered() == 0:
+			return total, nil
+		case r.state == wantData:
+			var n int
+			n, err = r.readData(p[total:])
+			total += n
+		default:
+			err = r.readFraming()
 		}
 	}
+	return total, noEOF(err)
+}
 
+// readData reads from the current chunk.
+func (r *ChunkReader) readData(p []byte) (int, error) {
 	n, err := r.From.Read(p[:min(len(p), r.remaining)])
 	r.remaining -= n
 	r.overhead = max(0, r.overhead-n)
@@ -87,7 +92,22 @@ func (r *ChunkReader) Read(p []byte) (int, error) {
 		r.state = wantDataEnd
 		r.overhead = max(0, r.overhead-overheadPerChunk)
 	}
-	return n, noEOF(err)
+	return n, err
+}
+
+// readFraming consumes one byte that is not data.
+func (r *ChunkReader) readFraming() error {
+	c, err := r.From.ReadByte()
+	if err != nil {
+		return err
+	}
+
+	r.state = r.next(c)
+	r.overhead++
+	if r.overhead > maxOverhead {
+		r.state = invalid
+	}
+	return nil
 }
 
 // noEOF converts io.EOF to io.ErrUnexpectedEOF.
@@ -151,9 +171,11 @@ func (r *ChunkReader) nextInSize(c byte) chunkState {
 
 // ChunkWriter encodes a chunked body. Each Write is sent immediately as one chunk.
 type ChunkWriter struct {
-	To    io.Writer
-	chunk []byte
+	To io.Writer
 }
+
+// chunkBufferPool spares a quiet stream from holding a buffer as large as its largest chunk.
+var chunkBufferPool = sync.Pool{New: func() any { return new([]byte) }}
 
 // Write implements io.Writer.
 func (w *ChunkWriter) Write(p []byte) (int, error) {
@@ -161,10 +183,14 @@ func (w *ChunkWriter) Write(p []byte) (int, error) {
 		return 0, nil
 	}
 
-	w.chunk = fmt.Appendf(w.chunk[:0], "%x\r\n", len(p))
-	w.chunk = append(w.chunk, p...)
-	w.chunk = append(w.chunk, "\r\n"...)
-	if _, err := w.To.Write(w.chunk); err != nil {
+	buf := chunkBufferPool.Get().(*[]byte)
+	defer chunkBufferPool.Put(buf)
+
+	chunk := strconv.AppendInt((*buf)[:0], int64(len(p)), 16)
+	chunk = append(chunk, "\r\n"...)
+	chunk = append(chunk, p...)
+	*buf = append(chunk, "\r\n"...)
+	if _, err := w.To.Write(*buf); err != nil {
 		return 0, err
 	}
 	return len(p), nil

@@ -128,6 +128,8 @@ func (s *bodySource) Read(p []byte) (int, error) {
 	return c.receive(p)
 }
 
+func (s *bodySource) Buffered() int { return len(s.unread) }
+
 func (s *bodySource) ReadByte() (byte, error) {
 	c := (*Conn)(s)
 	if len(c.unread) == 0 {
