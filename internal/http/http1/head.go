@@ -5,6 +5,7 @@ package http1
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
@@ -54,6 +55,26 @@ func (h *Head) Check(parsed *fasthttp.RequestHeader) *protocol.Problem {
 		return problem
 	}
 	return h.checkTarget()
+}
+
+// Clone returns a copy of h that shares no memory with it.
+func (h *Head) Clone() Head {
+	all := make([]byte, 0, h.Size)
+	keep := func(b []byte) []byte {
+		if b == nil {
+			return nil
+		}
+		all = append(all, b...)
+		return slices.Clip(all[len(all)-len(b):])
+	}
+
+	clone := *h
+	clone.Method, clone.Target, clone.Host, clone.Upgrade = keep(h.Method), keep(h.Target), keep(h.Host), keep(h.Upgrade)
+	clone.Fields = make([]Field, len(h.Fields))
+	for i, f := range h.Fields {
+		clone.Fields[i] = Field{keep(f.Name), keep(f.Value)}
+	}
+	return clone
 }
 
 // HasBody reports whether the request has a chunked or non-empty body.

@@ -255,6 +255,10 @@ func (c *Conn) AfterRequest(release func()) { c.exchange.release = release }
 // we can't tell the two apart and HTTP clients have no need to half-close.
 func (c *Conn) ClientGone() bool { return c.socket.PeerClosed() }
 
+// OnDisconnect calls gone from another goroutine as soon as ClientGone would return true. Nothing may read from
+// the connection until stop has returned.
+func (c *Conn) OnDisconnect(gone func()) (stop func()) { return c.socket.OnPeerClosed(gone) }
+
 // CancelOnDisconnect returns a context that is cancelled within a second of the client
 // disconnecting.
 func (c *Conn) CancelOnDisconnect(parent context.Context) (context.Context, context.CancelFunc) {

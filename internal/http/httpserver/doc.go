@@ -37,7 +37,8 @@
 // HAProxy 2.6 does this if trailers end an HTTP/2 request before its Content-Length.
 //
 // Waiting requests are suspended (Exchange.Suspend) because fasthttp holds on to its read buffer
-// while a handler runs. The server later feeds the same request to a new ServeConn.
+// while a handler runs. The server later feeds the same request to a new ServeConn. Tunnels and
+// quiet streams leave fasthttp for the same reason (ErrDetach).
 //
 // Conn sets the deadline for each read because fasthttp's timeouts apply to the whole body and
 // cannot be reloaded.

@@ -1,12 +1,18 @@
 package httpserver
 
 import (
+	"errors"
 	"io"
 	"net/http"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/valyala/fasthttp"
 )
+
+// ErrDetach can be returned once by the write function of Send, when it expects a long wait. The server then
+// frees fasthttp's buffers and calls write again from a new goroutine. Exchange.Response is no longer valid by
+// then. No other goroutine may be using the exchange.
+var ErrDetach = errors.New("the response continues without fasthttp")
 
 // Send streams the response body produced by write, flushing each part immediately. length is the
 // size of the body in bytes, or negative if unknown. The status must already be set.
@@ -40,6 +46,7 @@ type streamedBody struct {
 	length   int // in bytes, or http1.Chunked if unknown
 	out      io.Writer
 	sent     int
+	detached bool // see ErrDetach
 }
 
 // copyTo writes the whole body to out.
@@ -76,13 +83,54 @@ func (b *streamedBody) WriteTo(w io.Writer) (int64, error) {
 		w = b.exchange.conn
 	}
 	err := b.copyTo(w)
+	if err == ErrDetach { // like any error, it makes fasthttp give up the connection without another byte
+		b.detach(!b.exchange.Response.ConnectionClose())
+	}
 	return int64(b.sent), err
+}
+
+// detach arranges for the rest of the body to be sent once fasthttp has let go of the connection.
+func (b *streamedBody) detach(keepAlive bool) {
+	b.detached = true
+	b.out = nil
+	x, c := b.exchange, b.exchange.conn
+	x.detach(func() (reuse bool) {
+		complete := b.sendDirectly() == nil
+		if !complete || !keepAlive {
+			_ = c.closeWrite() // don't keep the client waiting if done is slow
+		}
+		return complete && keepAlive
+	})
+}
+
+// sendDirectly writes the body, or the rest of it, to the connection.
+func (b *streamedBody) sendDirectly() error {
+	c := b.exchange.conn
+	if b.length >= 0 {
+		return b.copyTo(c)
+	}
+
+	if b.exchange.Head.IsHTTP10 {
+		err := b.copyTo(c)
+		if err != nil && err != ErrDetach {
+			c.socket.Reset() // tell the client that the body is truncated
+		}
+		return err
+	}
+
+	chunks := &http1.ChunkWriter{To: c}
+	if err := b.copyTo(chunks); err != nil {
+		return err
+	}
+	return chunks.Close()
 }
 
 // Close finishes the exchange while its Head is still valid. After a connection's last response,
 // fasthttp recycles the request's memory before it calls Conn.Close.
 func (b *streamedBody) Close() error {
-	b.exchange.finish()
+	if !b.detached {
+		b.exchange.finish()
+	}
 	return nil
 }
 
@@ -99,15 +147,9 @@ func (x *Exchange) sendAndClose(body *streamedBody) {
 
 	x.conn.closeAfterResponse()
 	x.hijack(x.Response.Header.AppendBytes(nil), func() {
-		switch {
-		case !hasBody:
-		case body.length < 0 && !unframed:
-			chunks := http1.ChunkWriter{To: x.conn}
-			if body.copyTo(&chunks) == nil {
-				_ = chunks.Close() // fails if the client has disconnected
-			}
-		case body.copyTo(x.conn) != nil && unframed:
-			x.conn.socket.Reset() // tell the client that the body is truncated
+		if hasBody && body.sendDirectly() == ErrDetach {
+			body.detach(false)
+			return
 		}
 		_ = x.conn.closeWrite() // don't keep the client waiting if done is slow
 	})

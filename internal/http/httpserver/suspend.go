@@ -64,6 +64,29 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 	})
 }
 
+// detach makes the request outlive fasthttp's hold on the connection, to free the same memory as Suspend does.
+// Instead of closing, the connection calls rest in a new goroutine. If that returns true, it serves further requests.
+func (x *Exchange) detach(rest func() (reuse bool)) {
+	x.Head = x.Head.Clone()
+	x.ctx, x.Response = nil, nil
+
+	c := x.conn
+	c.afterClose = func() {
+		reuse := func() bool {
+			defer func() { x.server.logPanic(recover()) }()
+			return rest()
+		}()
+		if !reuse {
+			_ = c.Close()
+			return
+		}
+
+		x.finish()
+		c.setIdle()
+		c.serveRequests()
+	}
+}
+
 // IsResumed reports whether the request was previously suspended or blocked.
 func (x *Exchange) IsResumed() bool { return x.resumed }
 

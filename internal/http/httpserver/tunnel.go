@@ -16,7 +16,12 @@ import (
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(x.Response.Header.AppendBytes(nil), func() { serve(c.startTunnel()) })
+	x.hijack(x.Response.Header.AppendBytes(nil), func() {
+		x.detach(func() (reuse bool) {
+			serve(c.startTunnel())
+			return false
+		})
+	})
 }
 
 func (c *Conn) startTunnel() *Tunnel {
@@ -84,6 +89,9 @@ type Tunnel struct {
 
 // Read implements net.Conn.
 func (t *Tunnel) Read(p []byte) (int, error) { return t.in.Read(p) }
+
+// Await waits for data without a buffer; see sock.Conn.Await.
+func (t *Tunnel) Await(ready func() bool) error { return t.conn.socket.Await(ready) }
 
 // CloseWrite shuts down the write side of the connection.
 func (t *Tunnel) CloseWrite() error { return t.conn.closeWrite() }

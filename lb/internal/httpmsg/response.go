@@ -290,6 +290,12 @@ func (r *Response) CheckSequence(number uint64) error {
 	return badResponse("it belongs to another request")
 }
 
+// IsEventStream reports whether the body is an open-ended stream of server-sent events.
+func (r *Response) IsEventStream() bool {
+	mediaType, _, _ := bytes.Cut(r.parsed.ContentType(), []byte(";"))
+	return r.Length < 0 && http1.EqualFold(bytes.TrimSpace(mediaType), "text/event-stream")
+}
+
 // Body returns a reader for the rest of the response body, given how many bytes the caller has
 // already consumed. If the length is known, the caller must check for truncation.
 func (r *Response) Body(in *bufio.Reader, consumed int) io.Reader {

@@ -40,9 +40,12 @@ func (p *Pool) TrackLongRunning(client netip.Addr) {
 // UntrackLongRunning undoes TrackLongRunning.
 func (p *Pool) UntrackLongRunning(client netip.Addr) { p.longRunning.Release(client, 1) }
 
+// LongRunning returns the number of long-running requests.
+func (p *Pool) LongRunning() int64 { return p.longRunning.Used() }
+
 // AtLongRunningLimit reports whether long-running requests hold at least half of the connections.
 func (p *Pool) AtLongRunningLimit() bool {
-	used := p.longRunning.Used()
+	used := p.LongRunning()
 	return used > 0 && used >= p.longRunningLimit()
 }
 
@@ -69,4 +72,12 @@ func (p *Pool) TryEvict(client netip.Addr) bool {
 	p.waiters[i].evicting = true
 	p.longRunning.Release(client, 1)
 	return true
+}
+
+// HasWaiters reports whether requests are waiting because all connections are in use. If not, TryEvict
+// returns false.
+func (p *Pool) HasWaiters() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.waiters) > 0 && p.numOpen() >= p.limits.Open
 }

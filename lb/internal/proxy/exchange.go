@@ -61,6 +61,7 @@ func (x *exchange) start() {
 		DialCtx:        p.DialCtx,
 		Registry:       p.Registry,
 		Traffic:        p.Traffic,
+		Streams:        &p.streams,
 		Stopping:       &p.Stopping,
 		ResponseShares: &p.responseShares,
 	}, &x.req.out, x.policy)
@@ -175,7 +176,7 @@ func (x *exchange) forward() (streamed bool) {
 		if err != nil {
 			cause, byClient := describeStreamError(err, x.req.settings)
 			x.record.Note = "broken: " + cause
-			if !byClient {
+			if !byClient && err != upstream.ErrStopping {
 				problem := &protocol.Problem{Status: x.record.Status, Code: "response_incomplete", Message: cause}
 				x.proxy.Traffic.LogError(x.backend.Name(), problem, err)
 			}

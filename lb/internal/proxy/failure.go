@@ -261,7 +261,7 @@ func describeStreamError(err error, settings *Settings) (cause string, byClient 
 	switch {
 	case isAnyOf(err, upstream.ErrClientGone, upstream.ErrClientStalled, upstream.ErrUploadFailed):
 		return err.Error(), true
-	case isAnyOf(err, upstream.ErrEvicted, upstream.ErrStranded):
+	case isAnyOf(err, upstream.ErrEvicted, upstream.ErrStranded, upstream.ErrOutOfTouch, upstream.ErrStopping):
 		return err.Error(), false
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return "the backend sent nothing for " + settings.BackendTimeout.String() + " (--backend-timeout)", false

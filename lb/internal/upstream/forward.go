@@ -2,16 +2,14 @@ package upstream
 
 import (
 	"errors"
-	"fmt"
 	"io"
 
-	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/lb/internal/httpmsg"
 	"github.com/dengine/dengine/lb/internal/traffic"
 	"github.com/valyala/fasthttp"
 )
 
-// These errors, along with ErrStranded and ErrEvicted, cut a response short through no fault of the
+// These errors, along with ErrStranded, ErrEvicted and those in streams.go, cut a response short through no fault of the
 // connection to the backend.
 var (
 	ErrClientGone    = errors.New("the client disconnected")
@@ -81,77 +79,4 @@ func (t *Trip) sendChunks(done RelayFunc) {
 		}
 		done(t.relayed, err)
 	})
-}
-
-// streamResponse arranges for the server to forward the response body as it arrives.
-func (t *Trip) streamResponse(done RelayFunc) {
-	backend := t.order.Backend
-	t.conn.Unbind() // too late to fail over once the client sees part of the response
-	t.phase = streaming
-	t.untrackLongRunning() // watchEviction takes over the accounting
-
-	backend.InFlight.Add(1)
-	stopWatching := t.watchEviction()
-	var err error
-	if t.response.Length != 0 {
-		err = ErrClientGone // in case the server never calls write
-	}
-
-	write := func(w io.Writer) error {
-		err = t.copyBody(w)
-		if err != nil && t.uploadFailed() {
-			err = ErrUploadFailed
-		}
-		return err
-	}
-
-	t.req.Client.Send(t.response.Length, write, func() {
-		if err == nil {
-			t.finishSender()
-		}
-		if stopWatching() {
-			err = ErrEvicted
-		}
-
-		backend.InFlight.Add(-1)
-		if err == nil {
-			backend.Pool.Release(t.conn, t.response.KeepAlive)
-			t.conn = nil
-		}
-		done(t.relayed, err)
-	})
-}
-
-// copyBody copies a streamed response body to w.
-func (t *Trip) copyBody(w io.Writer) error {
-	buf := copyBufferPool.Get().(*copyBuffer)
-	defer copyBufferPool.Put(buf)
-
-	response := &t.response
-	body := response.Body(t.conn.Reader, len(t.body))
-	data := t.body
-	var readErr error
-	for {
-		if _, err := w.Write(data); err != nil {
-			return fmt.Errorf("%w for %v", ErrClientStalled, t.req.Limits.WriteTimeout)
-		}
-		t.relayed += int64(len(data))
-		if readErr != nil {
-			break
-		}
-
-		var n int
-		n, readErr = body.Read(buf[:])
-		data = buf[:n]
-	}
-
-	switch {
-	case readErr == io.EOF && t.relayed < int64(response.Length):
-		return io.ErrUnexpectedEOF
-	case readErr == io.EOF:
-		return nil
-	case readErr == http1.ErrBadChunks:
-		return fmt.Errorf("%w: chunk", httpmsg.ErrBadResponse)
-	}
-	return readErr
 }

@@ -2,7 +2,6 @@ package upstream
 
 import (
 	"errors"
-	"math/rand/v2"
 	"time"
 )
 
@@ -64,43 +63,4 @@ func (t *Trip) untrackLongRunning() {
 		t.order.Backend.Pool.UntrackLongRunning(t.req.ClientAddr)
 	}
 	t.isLongRunning = false
-}
-
-// watchEviction registers a streamed response as long-running once the attempt has taken
-// longRunningThreshold. From then on the response can be evicted in favour of another client (see
-// pool.Pool.TryEvict), which closes both the client and backend connections.
-//
-// The caller must call stop when the response is done. stop reports whether it was evicted.
-func (t *Trip) watchEviction() (stop func() bool) {
-	conns := t.order.Backend.Pool
-	conn := t.conn
-	done := make(chan struct{})
-	evicted := false
-
-	timer := time.AfterFunc(longRunningThreshold-time.Since(t.order.Start), func() {
-		conns.TrackLongRunning(t.req.ClientAddr)
-		for !conns.TryEvict(t.req.ClientAddr) {
-			select {
-			case <-done:
-				return
-			case <-time.After(rand.N(longRunningThreshold)): // jitter, so that one of the many watchers checks soon
-			}
-		}
-
-		evicted = true
-		t.req.Client.Conn().CloseSoon()
-		_ = conn.Close()
-		<-done
-	})
-
-	return func() bool {
-		if !timer.Stop() {
-			// The callback has started. Once it receives from done, evicted is safe to read.
-			done <- struct{}{}
-			if !evicted { // otherwise TryEvict has already unregistered the request
-				conns.UntrackLongRunning(t.req.ClientAddr)
-			}
-		}
-		return evicted
-	}
 }

@@ -45,10 +45,6 @@ type Pending struct {
 // the returned duration elapses. idle is how long the current read has been blocked.
 func (t *Trip) NextTimeout(idle time.Duration) (time.Duration, error) {
 	now := time.Now()
-	if t.phase == streaming {
-		return t.nextStreamTimeout(now, idle)
-	}
-
 	stalled := idle > 0 // keep the checks off the fast path
 	uploading, err := t.checkSender(now)
 	if uploading && stalled {
@@ -77,20 +73,6 @@ func (t *Trip) NextTimeout(idle time.Duration) (time.Duration, error) {
 	return min(remaining, t.nextCheck(now)), nil
 }
 
-// nextStreamTimeout is NextTimeout for a response that is being streamed.
-func (t *Trip) nextStreamTimeout(now time.Time, idle time.Duration) (time.Duration, error) {
-	remaining := t.req.IdleTimeout - t.idleSinceSent(now, idle)
-	switch {
-	case t.streamStranded(idle):
-		return 0, ErrStranded
-	case remaining <= 0:
-		return 0, os.ErrDeadlineExceeded
-	case idle > 0 && t.req.Client.Conn().ClientGone():
-		return 0, ErrClientGone
-	}
-	return min(remaining, t.nextCheck(now)), nil
-}
-
 // nextCheck returns how long to wait before checking on a pending request again.
 func (t *Trip) nextCheck(now time.Time) time.Duration {
 	// Long polls can be checked infrequently, except during shutdown, when the next balancer
@@ -98,8 +80,12 @@ func (t *Trip) nextCheck(now time.Time) time.Duration {
 	if t.req.IsLongPoll && !t.env.Stopping.Load() {
 		return PollCheckInterval
 	}
-	interval := max(now.Sub(t.order.Start)/8, minCheckInterval) // back off as the attempt ages
-	return min(interval, maxCheckInterval)
+	return checkInterval(now.Sub(t.order.Start))
+}
+
+// checkInterval backs off as an attempt ages.
+func checkInterval(age time.Duration) time.Duration {
+	return min(max(age/8, minCheckInterval), maxCheckInterval)
 }
 
 // askWatcher returns an error if the Watcher gives up on the attempt.
@@ -119,17 +105,4 @@ func (t *Trip) askWatcher(now time.Time) error {
 		Receiving: t.phase == buffering,
 	})
 	return t.abandoned
-}
-
-// streamStranded reports whether a streamed response or a tunnel, whose backend has sent nothing for
-// idle, is waiting for an unresponsive backend that is no longer the leader. These cannot be retried
-// and are often silent anyway, so they sit out a short pause.
-func (t *Trip) streamStranded(idle time.Duration) bool {
-	timeout := t.req.StrandedTimeout
-	if idle < timeout || !t.order.Backend.UnresponsiveFor(timeout/2) {
-		return false
-	}
-
-	leader := t.env.Registry.View().Writer()
-	return leader != nil && leader != t.order.Backend
 }

@@ -6,8 +6,9 @@
 // until the caller forwards the last attempt's response (forward.go).
 //
 // Only one goroutine at a time uses a Trip. Helper goroutines exist only for long-running requests: one
-// sends a large body (bodysender.go), one watches for eviction (longrunning.go), and one copies the
-// reverse direction of a tunnel. All of them are done by the time Close returns.
+// sends a large body (bodysender.go), one waits for the client of a quiet stream to leave (stream.go), and
+// one copies the reverse direction of a tunnel. All of them are done by the time Close returns. Streams ends
+// streamed responses and tunnels from the outside.
 package upstream
 
 import (
@@ -29,6 +30,7 @@ type Env struct {
 	DialCtx  context.Context // cancelling it aborts backend dials
 	Registry *routing.Registry
 	Traffic  *traffic.Traffic
+	Streams  *Streams
 
 	Stopping       *atomic.Bool      // long polls are being ended, so check on them often
 	ResponseShares *connlimit.Shares // memory for large responses, per client; see reserveResponse
@@ -83,7 +85,6 @@ const (
 	sending   phase = iota // a bodySender has started, and the deadline does not account for it yet
 	waiting                // for the response
 	buffering              // a response body that the backend has ready
-	streaming              // the response to the client, with an idle timeout instead of a deadline
 )
 
 // attempt is the state that starts afresh with each Order.

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net"
@@ -10,41 +11,47 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/lb/internal/pool"
+	"golang.org/x/sys/unix"
 )
 
 // tunnel forwards a 101 response and then copies data in both directions until both sides have
-// closed, the tunnel has been idle for IdleTimeout or the backend appears to be dead.
+// closed, the tunnel has been idle for IdleTimeout or Streams ends it.
 func (t *Trip) tunnel(done RelayFunc) {
-	backend := t.order.Backend
-	backend.InFlight.Add(1)
-	t.conn.Supervisor = tunnelSupervisor{t}
+	s := t.openStream(tunneled)
+	t.releaseBuffers()
 
 	serve := func(client *httpserver.Tunnel) {
-		t.relayed = relay(client, t.conn, t.req.IdleTimeout)
+		tracker := &idleTracker{start: time.Now(), timeout: t.req.IdleTimeout}
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			pipe(t.conn, client, func(deadline time.Time) (batch, error) { return readClient(client, deadline) }, tracker)
+		})
+		t.relayed = pipe(client, t.conn, s.readTunnel, tracker)
+		wg.Wait()
 	}
-	t.req.Client.Tunnel(serve, func() {
-		backend.InFlight.Add(-1)
-		done(t.relayed, nil)
-	})
+	t.req.Client.Tunnel(serve, func() { done(t.relayed, s.close()) })
 }
 
-// A tunnelSupervisor is the pool.Supervisor for a tunnel's backend connection.
-type tunnelSupervisor struct{ t *Trip }
+// readClient waits for the client's next data.
+func readClient(client *httpserver.Tunnel, deadline time.Time) (b batch, err error) {
+	_ = client.SetReadDeadline(deadline) // Await will report any error
+	waitErr := client.Await(func() bool {
+		b, err = readBatch(client)
+		if errors.Is(err, unix.EAGAIN) {
+			err = nil
+			return b.n > 0
+		}
+		return true
+	})
+	return b, cmp.Or(waitErr, err)
+}
 
-// NextTimeout implements pool.Supervisor.
-func (s tunnelSupervisor) NextTimeout(idle time.Duration) (time.Duration, error) {
-	remaining := s.t.req.IdleTimeout - idle
-	switch {
-	case s.t.streamStranded(idle):
-		return 0, ErrStranded
-	case remaining <= 0:
-		return 0, os.ErrDeadlineExceeded
+// readTunnel waits for the backend's next data.
+func (s *stream) readTunnel(deadline time.Time) (batch, error) {
+	if err := s.await(deadline); err != nil {
+		return batch{}, err
 	}
-
-	// There can be thousands of idle tunnels, so check on them rarely.
-	nextCheck := max(s.t.req.StrandedTimeout-idle, s.t.req.StrandedTimeout/4)
-	return min(remaining, nextCheck), nil
+	return readBatch(s.conn.Reader)
 }
 
 type halfCloser interface {
@@ -54,45 +61,38 @@ type halfCloser interface {
 
 // idleTracker records when a tunnel last carried data in either direction.
 type idleTracker struct {
-	start time.Time
-	last  atomic.Int64 // nanoseconds since start
+	start   time.Time
+	timeout time.Duration
+	last    atomic.Int64 // nanoseconds since start
 }
 
 func (t *idleTracker) touch() { t.last.Store(int64(time.Since(t.start))) }
 
-func (t *idleTracker) idle() time.Duration { return time.Since(t.start) - time.Duration(t.last.Load()) }
-
-// relay copies data in both directions and returns the number of bytes sent to the client.
-func relay(client halfCloser, backend *pool.Conn, idleTimeout time.Duration) int64 {
-	tracker := idleTracker{start: time.Now()}
-	var wg sync.WaitGroup
-	wg.Go(func() { pipe(backend, client, client, idleTimeout, &tracker) })
-	n := pipe(client, backend, backend.Reader, idleTimeout, &tracker)
-	wg.Wait()
-	return n
+// deadline returns when the tunnel times out, unless it carries more data.
+func (t *idleTracker) deadline() time.Time {
+	return t.start.Add(time.Duration(t.last.Load()) + t.timeout)
 }
 
-// pipe copies from src to dst until it hits EOF or an error, or both directions have been idle for
-// idleTimeout. It reads src through reader, which may already have data buffered.
-func pipe(dst, src halfCloser, reader io.Reader, idleTimeout time.Duration, tracker *idleTracker) (total int64) {
-	buf := make([]byte, 16<<10)
+// pipe copies from src to dst until it hits EOF or an error, or both directions have been idle for too
+// long. It reads src by calling read, and returns the number of bytes sent.
+func pipe(dst, src halfCloser, read func(deadline time.Time) (batch, error), tracker *idleTracker) (total int64) {
 	for {
-		_ = src.SetReadDeadline(time.Now().Add(idleTimeout)) // Read will report any error
-		n, err := reader.Read(buf)
-		if n > 0 {
+		b, err := read(tracker.deadline())
+		if b.n > 0 {
 			tracker.touch()
-			_ = dst.SetWriteDeadline(time.Now().Add(idleTimeout))
-			if _, err := dst.Write(buf[:n]); err != nil {
+			_ = dst.SetWriteDeadline(tracker.deadline())
+			if b.writeTo(dst) != nil {
 				break
 			}
-			total += int64(n)
+			tracker.touch()
+			total += int64(b.n)
 		}
 
 		if err == io.EOF {
 			_ = dst.CloseWrite()
 			return total
 		}
-		reverseActive := errors.Is(err, os.ErrDeadlineExceeded) && tracker.idle() < idleTimeout
+		reverseActive := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(tracker.deadline())
 		if err != nil && !reverseActive {
 			break
 		}
