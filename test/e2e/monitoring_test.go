@@ -271,6 +271,12 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertname="DengineMemberGone"})', eval_time: 9m, exp_samples: [] }
       - { expr: 'count(ALERTS{alertname="DengineMemberGone"})', eval_time: 12m, exp_samples: [{ labels: '{}', value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'dengine_node_failing_tasks', values: '0 1 0 1+0x5' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertname="DengineTaskFails",alertstate="firing"})', eval_time: 5m, exp_samples: [{ labels: '{}', value: 1 }] }
 `
 
 // Use promtool to validate the alert rules and dashboard queries, and to replay the recorded

@@ -86,3 +86,16 @@ func (g *Group) AwaitOwnCommits(ctx context.Context) (term uint64) {
 	}
 	return g.running.Load().reads.AwaitOwnCommits(ctx)
 }
+
+// InTouch returns a context that is cancelled once this node has been unable to confirm that State is
+// current for about 3 s, or longer on a slow network. Its cause wraps ErrNoLeader, ErrStarting or
+// ErrClosed.
+func (g *Group) InTouch() context.Context {
+	if c := g.running.Load(); c != nil {
+		return c.reads.InTouch()
+	}
+
+	ctx, cancel := context.WithCancelCause(context.Background())
+	cancel(g.startingError())
+	return ctx
+}

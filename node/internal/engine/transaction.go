@@ -52,7 +52,7 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 			continue
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
-			if err := n.awaitNextRun(ctx, u.command.Txn.Checks, err); err != nil {
+			if err := u.awaitRerun(ctx, err); err != nil {
 				return Result{}, consensus.NotApplied(err)
 			}
 			continue
@@ -101,6 +101,17 @@ type update struct {
 	// unconfirmedTerm is the term in which this node must still be the leader for the attempt's
 	// reads to be linearizable. It is zero if no confirmation is needed.
 	unconfirmedTerm uint64
+}
+
+// awaitRerun waits until the function, which returned runErr, should run again.
+func (u *update) awaitRerun(ctx context.Context, runErr error) error {
+	n := u.node
+	return n.whileInTouch(ctx, func(ctx context.Context) error {
+		if err := n.awaitNextRun(ctx, u.command.Txn.Checks, runErr); err != nil || waitingClient(ctx) == nil {
+			return err
+		}
+		return n.awaitLinearizable(ctx) // the attempt would wait longer, and a commit must not be interrupted
+	})
 }
 
 // errDeposed means that an attempt may have read stale data and must be retried.
@@ -272,83 +283,4 @@ func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 		err = readError{txErr}
 	}
 	return tx, err
-}
-
-// Watch runs f on a linearizable state, and reruns it whenever anything it read changes. It stops
-// when f returns an error other than ErrNotYet.
-//
-// If once is true, Watch also stops when f returns nil or there has been no leader for
-// Config.WriteTimeout. Otherwise, it waits for a leader indefinitely.
-func (n *Node) Watch(ctx context.Context, once bool, f func(*txn.Tx) error) error {
-	for {
-		err := n.awaitLinearizable(ctx)
-		if !once && isTransient(err) && ctx.Err() == nil {
-			continue
-		}
-		if err != nil {
-			return readError{cmp.Or(context.Cause(ctx), err)}
-		}
-
-		tx, err := n.view(f)
-		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !once)
-		if !shouldWait {
-			return err
-		}
-
-		if err := n.awaitNextRun(ctx, tx.Checks(), err); err != nil {
-			return readError{err}
-		}
-	}
-}
-
-// NotBefore is like ErrNotYet but also reruns the transaction's function at Time.
-type NotBefore struct{ Time time.Time }
-
-func (e NotBefore) Error() string {
-	return ErrNotYet.Error() + ", or until " + e.Time.Format(time.RFC3339)
-}
-
-// Unwrap returns ErrNotYet.
-func (NotBefore) Unwrap() error { return ErrNotYet }
-
-// awaitNextRun is like awaitChangeInService, but if the function's result was a NotBefore, it waits
-// no later than the specified time.
-func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, runErr error) error {
-	notBefore, ok := errors.AsType[NotBefore](runErr)
-	if !ok {
-		return n.awaitChangeInService(ctx, checks)
-	}
-
-	waitCtx, cancel := context.WithDeadlineCause(ctx, notBefore.Time, ErrNotYet)
-	defer cancel()
-	err := n.awaitChangeInService(waitCtx, checks)
-	if errors.Is(err, ErrNotYet) {
-		return context.Cause(ctx)
-	}
-	return err
-}
-
-// awaitChangeInService is like AwaitChange but fails once the node is out of service, because its state
-// may then never change again.
-func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
-	for {
-		roleChanged := n.Group.Changed(n.Group.Report().Epoch)
-		if err := n.Group.Check(consensus.InService); err != nil {
-			return err
-		}
-		if _, err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, consensus.ErrInterrupted) {
-			return err
-		}
-	}
-}
-
-// AwaitChange blocks until one of the checks fails on this node. It returns early with
-// context.Cause(ctx) if ctx is done, ErrClosed if the node stops, or ErrInterrupted if interrupt is
-// closed. unchangedUntil is a log index at which the checks still passed, or zero if unknown.
-func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) (unchangedUntil uint64, err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stop := context.AfterFunc(n.Context(), func() { cancel(consensus.ErrClosed) })
-	defer stop()
-	return n.state.AwaitChange(ctx, checks, interrupt)
 }

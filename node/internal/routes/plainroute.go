@@ -16,6 +16,7 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/httpapi"
 )
 
@@ -56,7 +57,7 @@ func (a *app) servePlain(r httpapi.AppRequest, req *http.Request, leave func()) 
 	x := r.Exchange
 	ctx, cancel := x.Conn().CancelOnDisconnect(a.node.Context())
 	r.EndIfRevoked(cancel)
-	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
+	req = req.WithContext(context.WithValue(engine.ForClient(ctx), http.LocalAddrContextKey, x.Conn().LocalAddr()))
 	body := newRequestBody(x, r.API.Limits().BodyBytes)
 	req.Body = http.NoBody
 	if x.Head.HasBody() {

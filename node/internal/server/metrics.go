@@ -9,7 +9,11 @@ import (
 // registerMetrics registers the node and API metrics alongside the application's.
 func (s *Server) registerMetrics() error {
 	security := s.Node.Security()
-	collectors := append(s.Routes.Collectors(), s.Node, security, s.API.Collector(), s.Tasks.Failures)
+	collectors := append(s.Routes.Collectors(), s.Node, security, s.API.Collector(), s.Tasks.Failures,
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "dengine_node_failing_tasks",
+			Help: "Application tasks that have failed at least five times in a row.",
+		}, func() float64 { return float64(len(s.Tasks.Failing())) }))
 	if s.apiServer != nil && security.Certs != nil {
 		collectors = append(collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",

@@ -41,6 +41,7 @@ type Group struct {
 
 	mu      sync.Mutex
 	running map[task]struct{}
+	streaks map[*streak]struct{} // of the supervised tasks that have failed
 }
 
 // A task is a channel that is closed when the task's goroutine exits.
@@ -48,7 +49,7 @@ type task chan struct{}
 
 // NewGroup returns an empty Group. nodeCtx must be cancelled when the node stops serving.
 func NewGroup(nodeCtx context.Context, log *zap.Logger) *Group {
-	g := &Group{nodeCtx: nodeCtx, log: log, running: make(map[task]struct{})}
+	g := &Group{nodeCtx: nodeCtx, log: log, running: make(map[task]struct{}), streaks: make(map[*streak]struct{})}
 	g.ctx, g.cancel = context.WithCancel(nodeCtx)
 	g.Failures = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "dengine_node_program_failures_total",
@@ -56,6 +57,9 @@ func NewGroup(nodeCtx context.Context, log *zap.Logger) *Group {
 	})
 	return g
 }
+
+// Context returns the context that tasks receive.
+func (g *Group) Context() context.Context { return g.ctx }
 
 // Go runs f in a new goroutine, with a context that is cancelled by Stop. f runs even if Stop has
 // already been called. It must use Supervise to call any application code.
@@ -75,7 +79,11 @@ func (g *Group) Go(f func(context.Context)) {
 // Supervise calls f repeatedly until it returns nil or ctx is done, logging and counting each
 // failure. f is always called at least once.
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
+	failures := newStreak(f)
+	defer g.forget(failures)
+
 	for {
+		start := time.Now()
 		var err error
 		returned := g.Protect("application task panicked", func() { err = f(ctx) })
 		switch {
@@ -89,6 +97,9 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 			g.log.Info("application task stopped with an error", zap.Error(err))
 		}
 
+		if ctx.Err() == nil {
+			g.recordFailure(failures, start)
+		}
 		if !clock.Sleep(ctx, restartDelay) {
 			return
 		}

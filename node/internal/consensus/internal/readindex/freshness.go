@@ -58,6 +58,7 @@ func (r *Reader) leaderProof() (proof, bool) {
 
 // submit passes p to applyProofs, unless that is busy or the node has yet to catch up through a round.
 func (r *Reader) submit(p proof) {
+	r.contact.recordProof(p)
 	if !r.Freshness.HasCaughtUp() {
 		return
 	}

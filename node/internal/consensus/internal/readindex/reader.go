@@ -36,6 +36,7 @@ type Reader struct {
 	follower     follower
 	reachability reachability
 	Freshness    freshness
+	contact      contact
 	proofs       chan proof // see applyProofs
 
 	QuorumRoundCount atomic.Uint64 // number of quorum rounds run, for metrics
@@ -59,6 +60,8 @@ type Config struct {
 // New returns a Reader. Call Start to launch its goroutines.
 func New(cfg Config) *Reader {
 	r := &Reader{Config: cfg, proofs: make(chan proof, 1)}
+
+	r.contact.reader = r
 
 	r.Leader.reader = r
 	r.Leader.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.Leader.handleResponse)
