@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"encoding/json"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +18,7 @@ func TestAccessLogHasOneLinePerTCPConnection(t *testing.T) {
 	t.Parallel()
 	type entry struct {
 		Client, Port, Backend, Reason string
+		ClientPort                    int `json:"client_port"`
 		Bytes                         int
 		Received                      int `json:"bytes_received"`
 	}
@@ -54,11 +56,12 @@ func TestAccessLogHasOneLinePerTCPConnection(t *testing.T) {
 
 	db.setHealth(503, 503)
 	bal.waitForView(t, 0, "")
-	connect(t, replicas)
+	held := connect(t, replicas)
 
+	port := func(c net.Conn) int { return c.LocalAddr().(*net.TCPAddr).Port }
 	want := []entry{
-		{Client: "127.0.0.1", Port: "primary", Backend: "db", Reason: "client", Bytes: 6, Received: 4},
-		{Client: "127.0.0.1", Port: "replicas", Reason: "no_backend"},
+		{Client: "127.0.0.1", ClientPort: port(session), Port: "primary", Backend: "db", Reason: "client", Bytes: 6, Received: 4},
+		{Client: "127.0.0.1", ClientPort: port(held), Port: "replicas", Reason: "no_backend"},
 	}
 	if diff := cmp.Diff(want, waitForLines(2)); diff != "" {
 		t.Errorf("access log (-want +got):\n%s", diff)

@@ -15,6 +15,7 @@ type AccessLog interface {
 // A connRecord describes a client's connection after it has closed.
 type connRecord struct {
 	Client         netip.Addr
+	ClientPort     int
 	ToReplica      bool   // it arrived on the replicas' port
 	Backend        string // empty if it never got one
 	Received, Sent int64  // bytes from and to the client
@@ -30,7 +31,8 @@ func (c connRecord) writeTo(log AccessLog) {
 		port = "replicas"
 	}
 	log.WriteFields(
-		zap.Stringer("client", c.Client), zap.String("port", port), zap.String("backend", c.Backend),
+		zap.Stringer("client", c.Client), zap.Int("client_port", c.ClientPort),
+		zap.String("port", port), zap.String("backend", c.Backend),
 		zap.Int64("bytes", c.Sent), zap.Int64("bytes_received", c.Received),
 		zap.Duration("duration", c.Took), zap.Duration("held", c.Held), zap.String("reason", c.Reason))
 }
