@@ -20,9 +20,25 @@ func isStartupMessage(p []byte) bool {
 	return isVersion3 || isEncryptionRequest
 }
 
-// wasTerminated reports whether PostgreSQL ended the session unasked, which is the first sign of a
-// shutdown. Refused logins don't count, because a server that is full may refuse a check too. Other
-// protocols don't either, since their servers also have the last word after a request to quit.
+// isTLSAlert reports whether p is a single TLS record with an alert, such as close_notify. TLS 1.3 disguises
+// alerts as data, but none of PostgreSQL's messages is as short as their two bytes.
+func isTLSAlert(p []byte) bool {
+	const (
+		header       = 5
+		alert, data  = 21, 23     // record types
+		alertInTLS13 = 2 + 1 + 16 // followed by the real type and the authentication tag
+	)
+	if len(p) < header || int(binary.BigEndian.Uint16(p[3:])) != len(p)-header {
+		return false
+	}
+	return p[0] == alert || (p[0] == data && len(p) == header+alertInTLS13)
+}
+
+// wasTerminated reports whether PostgreSQL had the last word in a session, which is the first sign of a
+// shutdown. Either side may close first, since a client hangs up once it has read a fatal error or the end of
+// TLS. Refused logins don't count, because a server that is full may refuse a check too. Other protocols
+// don't either, since their servers also have the last word after a request to quit.
 func (l *link) wasTerminated() bool {
-	return l.isPostgres && l.reason == ByBackend && l.closedAfterResponse && time.Since(l.start) > retryInterval
+	closedByPeer := l.reason == ByBackend || l.reason == ByClient
+	return l.isPostgres && closedByPeer && l.closedAfterResponse && time.Since(l.start) > retryInterval
 }
