@@ -70,5 +70,8 @@ func (e *endpoint) suggestHTTPS(err error) error {
 	if !hungUp || e.scheme != "http" || e.checks.IsDengine() {
 		return err
 	}
+	if e.checks.IsDatabase || e.checks.PrimarySend != "" { // only the checks would use TLS
+		return fmt.Errorf("%w; if the port requires TLS, specify the backend as http=HOST:PORT,health=%s%s", err, HTTPS, e.addr)
+	}
 	return fmt.Errorf("%w; if the port requires TLS, specify it as %s%s", err, HTTPS, e.addr)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -180,6 +181,19 @@ func TestUnexpectedReplyIsExplainedWithoutThePassword(t *testing.T) {
 		}
 		if strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("reply %q: error %q contains the password", reply, err)
+		}
+	}
+}
+
+// The balancer refuses https:// for a TCP backend itself.
+func TestAdviceForTLSPortSuitsTCP(t *testing.T) {
+	t.Parallel()
+	addr := serveLines(t, nil, func(net.Conn, string) {})
+
+	for _, checks := range []healthcheck.Checks{roleChecks(), {IsDatabase: true}} {
+		_, err := checkOnce(t, addr, checks)
+		if want := ",health=https://" + addr; !strings.HasSuffix(fmt.Sprint(err), want) {
+			t.Errorf("error = %v, want advice that ends with %q", err, want)
 		}
 	}
 }
