@@ -20,7 +20,8 @@ const standInDelay = 100 * time.Millisecond
 // checked, so deleting its state makes it start over.
 type standIns struct {
 	replicas perBackend[standInState]
-	rounds   uint64 // checks scheduled so far
+	rounds   uint64    // checks scheduled so far
+	since    time.Time // when the current stand-in was chosen
 }
 
 type standInState struct {
@@ -82,6 +83,10 @@ func (s *standIns) choose(d *decision, old *View, now time.Time) {
 			v.standIn = be
 		}
 	}
+
+	if v.HasStandIn() && v.standIn != old.standIn {
+		s.since = now
+	}
 }
 
 // markStranded closes connections although replicas forward writes, if their backend is frozen or, for
@@ -91,9 +96,12 @@ func (a *claimArbiter) markStranded(d *decision, now time.Time) {
 	v := d.view
 	v.closeRemoved = Unreachable // we would not notice if it froze
 
-	// The backends have until their next check to follow a new leader.
+	// The backends have until their next check to follow a new leader. A stand-in shows that there is one too.
 	grace := a.cfg.Checks.Interval + a.cfg.Checks.Timeout/4
-	hasSettled := func() bool { return v.LeaderIndex >= 0 && d.reached(v.LeaderSince.Add(grace), now) }
+	hasSettled := func() bool {
+		return (v.LeaderIndex >= 0 && d.reached(v.LeaderSince.Add(grace), now)) ||
+			(v.HasStandIn() && d.reached(a.standIns.since.Add(grace), now))
+	}
 
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
