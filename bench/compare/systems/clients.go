@@ -27,6 +27,9 @@ const (
 	notReady benchmark.Metric = "starting or shutting down"
 )
 
+// anyNotReady is 1 for an event in which a write failed as notReady, and otherwise 0.
+const anyNotReady benchmark.Metric = "any starting or shutting down"
+
 // A session is one client's connection.
 type session struct {
 	write func(ctx context.Context, id int64) error
@@ -165,6 +168,7 @@ func (l *load) outcome(stored []int64) outcome {
 	o := outcome{values: maps.Clone(l.failures)}
 	o.values[benchmark.Pause] = float64(l.pause.Milliseconds())
 	o.values[benchmark.Lost] = 0
+	o.values[anyNotReady] = min(1, l.failures[notReady])
 
 	slices.Sort(stored)
 	for _, id := range l.acknowledged {

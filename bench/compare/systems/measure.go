@@ -10,18 +10,21 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Names of the events. All but addMember happen to the leader.
+// Names of the events. All but addMember and quickRestart happen to the leader.
 const (
-	switchover = "switchover"
-	addMember  = "add-member"
-	restart    = "restart"
-	kill       = "kill"
-	freeze     = "freeze"
-	deadHost   = "dead-host"
+	switchover   = "switchover"
+	addMember    = "add-member"
+	restart      = "restart"
+	quickRestart = "quick-restart"
+	kill         = "kill"
+	freeze       = "freeze"
+	deadHost     = "dead-host"
 )
 
 // allEvents returns the events in the order of a round. The one that takes longest to repair is last.
-func allEvents() []string { return []string{switchover, addMember, restart, kill, freeze, deadHost} }
+func allEvents() []string {
+	return []string{switchover, addMember, restart, quickRestart, kill, freeze, deadHost}
+}
 
 // A system is a service with a leader, together with one of our recipes for it.
 type system struct {
@@ -38,6 +41,17 @@ func allSystems(patroni string) []system {
 		{name: "redis", rounds: 3, start: startRedis},
 		{name: "patroni", rounds: 2, needsHosts: true, start: func(t harness.T) cluster { return startPatroni(t, patroni) }},
 	}
+}
+
+// has reports whether an event can happen to s.
+func (s system) has(event string) bool {
+	switch event {
+	case deadHost:
+		return s.needsHosts
+	case quickRestart:
+		return s.name == "redis" // the others never start as a leader
+	}
+	return true
 }
 
 // A cluster is a running system and its proxies.
@@ -69,7 +83,7 @@ type proxy struct{ name, addr string }
 func (s system) measure(t harness.T, c cluster, o options, add func(*benchmark.Round)) {
 	for range cmp.Or(o.rounds, s.rounds) {
 		for _, name := range o.events {
-			if name == deadHost && !s.needsHosts {
+			if !s.has(name) {
 				continue
 			}
 

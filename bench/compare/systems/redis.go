@@ -2,11 +2,7 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,7 +52,8 @@ func (c *redisCluster) prepare(name string) event {
 			harness.Until(c.t, "a new primary", func() bool { return c.namedPrimary() != primary })
 		}}
 	case addMember:
-		c.wipe(replicas[0])
+		replicas[0].Kill()
+		c.RemoveData(replicas[0])
 		return event{begin: func() {
 			replicas[0].Start()
 			c.waitForReplicas(primary)
@@ -65,6 +62,14 @@ func (c *redisCluster) prepare(name string) event {
 		return event{begin: func() {
 			primary.Stop()
 			primary.Start()
+		}}
+	case quickRestart: // a replica comes back as an empty primary, usually between two checks
+		c.SetReplicaOf(replicas[0], nil)
+		c.RemoveData(replicas[0])
+		return event{begin: func() {
+			replicas[0].Kill()
+			replicas[0].Start()
+			harness.WaitForPort(c.t, replicas[0].Name, replicas[0].HTTP)
 		}}
 	case kill:
 		return event{begin: primary.Kill, end: primary.Start}
@@ -83,16 +88,6 @@ func (c *redisCluster) namedPrimary() *harness.Process {
 func (c *redisCluster) waitForReplicas(primary *harness.Process) {
 	c.t.Helper()
 	harness.Until(c.t, "two replicas", func() bool { return strings.Count(c.do(primary, "INFO replication"), "state=online") == 2 })
-}
-
-// wipe kills a server and removes its data.
-func (c *redisCluster) wipe(p *harness.Process) {
-	c.t.Helper()
-	dir := strings.TrimPrefix(c.do(p, "CONFIG GET dir"), "dir\n")
-	p.Kill()
-	if err := os.Remove(filepath.Join(dir, "dump.rdb")); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.t.Fatal(err)
-	}
 }
 
 // do sends a command to a server or to Sentinel until it succeeds, and returns the reply.
