@@ -78,14 +78,17 @@ func putOnceAbsent(ctx context.Context, db *client.Client, key string) error {
 // compareReplicas checks that all nodes have the same state at one log index, which it returns. Clients
 // must be writing, since the nodes hash their states on reaching that index.
 func compareReplicas(c *harness.Cluster) (index uint64) {
-	const lookahead = 100 // entries
+	attempts := 0
 	hashes := make([]string, len(c.Nodes))
 	harness.Eventually(c.T, "all nodes to hash their states at the same index", func() error {
 		leader, err := c.Role(c.Leader())
 		if err != nil {
 			return err
 		}
-		index = leader.Applied + lookahead
+
+		// No node may have passed the index, and all must reach it soon. That depends on the machine's speed.
+		index = leader.Applied + 8<<(attempts%7)
+		attempts++
 
 		errs := make([]error, len(c.Nodes))
 		var wg sync.WaitGroup
