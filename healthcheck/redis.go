@@ -3,15 +3,35 @@ package healthcheck
 import (
 	"context"
 	"fmt"
+	"net"
 	"regexp"
+	"strings"
 	"time"
 )
 
 // Evidence is what a Redis or Valkey server says about itself, whether or not that passes the check. It is
-// zero for any other reply.
+// zero for any other reply. Its fields rarely change, so that Observations can be compared.
 type Evidence struct {
+	// Busy reports whether the server refused the check as it would any command, because it is running a
+	// script or has too many clients. The other fields are then zero.
+	Busy bool
 	// LacksReplicas reports whether a primary rejects writes until a replica connects.
 	LacksReplicas bool
+
+	// Process differs after every restart. If it is empty, as it is unless INFO includes the server and
+	// replication sections, the remaining fields are zero.
+	Process string
+	Claims  bool // it calls itself a primary; otherwise it is a replica
+
+	// WasReplica reports whether this process has received data from a primary. Parent proves less,
+	// because a server that restarts from a snapshot can have one too.
+	WasReplica  bool
+	HasReplicas bool
+
+	History  string // identifies a primary's writes; its replicas report the same value once they have synced
+	Parent   string // the History from which this one branched
+	Upstream string // for a replica, the host:port of its primary
+	Linked   bool   // for a replica, whether it is connected to Upstream
 }
 
 // A redisChecker adds what we know about Redis and Valkey to a sendChecker. The settings don't say which
@@ -31,12 +51,42 @@ func (c *redisChecker) check(ctx context.Context, _ string, wait time.Duration) 
 	}
 
 	o := outcome(c.report(ctx, r))
-	o.Evidence.LacksReplicas = redisLacksReplicas.Match(r.body)
+	o.Evidence = parseEvidence(r.body)
+	if o.Status == Failed && o.Evidence == (Evidence{}) {
+		o.Evidence.Busy = redisBusy.Match(r.body)
+	}
 	return o
 }
 
-// redisLacksReplicas matches the INFO of a primary that has min-replicas-to-write, but no replica.
-var redisLacksReplicas = regexp.MustCompile(`(?m)^min_slaves_good_slaves:0\b`)
+// parseEvidence extracts the Evidence from a reply to INFO.
+func parseEvidence(body []byte) Evidence {
+	info := make(map[string]string)
+	for line := range strings.Lines(string(body)) {
+		if name, value, ok := strings.Cut(line, ":"); ok && strings.HasSuffix(value, "\n") { // it may have been cut
+			info[name] = strings.TrimSpace(value)
+		}
+	}
+
+	e := Evidence{LacksReplicas: info["min_slaves_good_slaves"] == "0"}
+	if info["run_id"] == "" || (info["role"] != "master" && info["role"] != "slave") {
+		return e
+	}
+
+	isPositive := func(name string) bool { return info[name] != "" && info[name] != "0" }
+	e.Process = info["run_id"]
+	e.Claims = info["role"] == "master"
+	e.WasReplica = isPositive("total_net_repl_input_bytes")
+	e.HasReplicas = isPositive("connected_slaves")
+	e.History, e.Parent = info["master_replid"], info["master_replid2"]
+	if !e.Claims {
+		e.Upstream = net.JoinHostPort(info["master_host"], info["master_port"])
+		e.Linked = info["master_link_status"] == "up"
+	}
+	return e
+}
+
+// redisBusy matches the errors that every client gets, unlike those that blame the check's settings.
+var redisBusy = regexp.MustCompile(`(?m)^-(BUSY |ERR max number of clients)`)
 
 // redisError matches an error in the protocol of Redis and Valkey, and captures its code.
 var redisError = regexp.MustCompile(`(?m)^-([A-Z]+) .*`)

@@ -16,14 +16,22 @@ func leaderlessWarning(v *routing.View) string {
 		return "no leader is reachable, so writes go to the replica " + v.Writer().Name()
 	}
 
+	if v.Doubt != "" {
+		return v.Doubt
+	}
+
 	follower := slices.IndexFunc(v.Nodes, func(n routing.Node) bool { return n.Up })
 	if v.IsDengine || v.Writer() != nil || follower < 0 {
 		return ""
 	}
 
 	n := v.Nodes[follower]
+	settings := "primary-path and any primary-match or health-header"
+	if v.SendsText {
+		settings = "primary-send and primary-match"
+	}
 	return fmt.Sprintf("no backend is the leader, so writes cannot be served (%s: %s); "+
-		"unless the service is electing one, check primary-path and any primary-match or health-header", n.Name(), n.Reason)
+		"unless the service is electing one, check %s", n.Name(), n.Reason, settings)
 }
 
 // logLeaderless logs leaderlessWarning once whenever it has applied for 2 s. It returns when the

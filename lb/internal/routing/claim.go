@@ -10,9 +10,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// Other services have no terms. If two backends claim to be the primary, the later claim wins,
-// since it usually comes from a promotion. There are two exceptions, because writes to a former
-// primary are discarded when it is demoted:
+// Other services have no terms. For Redis, see proof.go. Otherwise, if two backends claim to be the
+// primary, the later claim wins, since it usually comes from a promotion. There are two exceptions,
+// because writes to a former primary are discarded when it is demoted:
 //
 //   - An unresponsive backend keeps its old claim, so a former primary that resumes after a pause
 //     does not win.
@@ -37,6 +37,7 @@ type claimArbiter struct {
 	mayHaveOldRole perBackend[bool]
 
 	standIns standIns
+	redis    redisGroup
 
 	contestedSince  time.Time // when several backends began to claim the lead; zero if they don't
 	warnedContested bool      // that has been logged
@@ -47,6 +48,7 @@ func newClaimArbiter(r *roster) *claimArbiter {
 		roster:         r,
 		order:          newClaimOrder(),
 		mayHaveOldRole: make(perBackend[bool]),
+		redis:          redisGroup{roster: r, servers: make(perBackend[redisServer])},
 		standIns:       standIns{replicas: make(perBackend[standInState])},
 	}
 }
@@ -67,6 +69,8 @@ func (a *claimArbiter) probed(p probe, result probeResult, now time.Time) bool {
 }
 
 func (a *claimArbiter) observe(be *Backend, o healthcheck.Observation, now time.Time) bool {
+	a.redis.observe(be, o, now) // even a repeated answer can show that a replica has missed no promotion
+
 	last := be.observation
 	if be.suspect == nil && reflect.DeepEqual(o, last) {
 		// With 200 backends, deciding after every check would use most of a CPU core. But it matters when
@@ -110,6 +114,20 @@ func (a *claimArbiter) decide(old *View, now time.Time) (d decision) {
 	for i, be := range a.backends {
 		nodes[i] = a.standIns.explain(a.order.stamp(be.snapshot(be.observation.Report)))
 	}
+	if a.redis.refresh(now) {
+		a.contestedSince = time.Time{} // the losers' states say what to do
+		a.redis.decide(&d, nodes, old, now)
+	} else {
+		a.decideByOrder(&d, nodes, old, now)
+	}
+
+	d.view.SendsText = a.cfg.Checks.PrimarySend != ""
+	holdForFirstReplica(&d, now)
+	return d
+}
+
+// decideByOrder sets d's View, in which the latest claim wins.
+func (a *claimArbiter) decideByOrder(d *decision, nodes []Node, old *View, now time.Time) {
 	leader := findLeader(nodes, 0)
 	a.order.markDeposed(nodes, leader, 0)
 	d.view = newView(nodes, leadership{index: leader}, old, now)
@@ -117,13 +135,10 @@ func (a *claimArbiter) decide(old *View, now time.Time) (d decision) {
 	if a.cfg.Checks.StandInPath == "" {
 		markFormerPrimaries(d.view)
 	} else {
-		a.standIns.choose(&d, old, now)
-		a.markStranded(&d, now)
+		a.standIns.choose(d, old, now)
+		a.markStranded(d, now)
 	}
-
-	holdForFirstReplica(&d, now)
-	a.warnContested(&d, now)
-	return d
+	a.warnContested(d, now)
 }
 
 // markFormerPrimaries closes the writers of each backend that is definitely not the primary, because it has
@@ -165,11 +180,18 @@ func (a *claimArbiter) warnContested(d *decision, now time.Time) {
 
 	// A frozen leader's last claim stands until its checks time out, so only newer ones count.
 	claimants = slices.DeleteFunc(claimants, func(be *Backend) bool { return !be.answeredSince(a.contestedSince) })
-	if len(claimants) >= 2 {
-		a.warnedContested = true
-		d.notices.add(zap.WarnLevel, "several backends claim to be the leader: followers must answer the primary path with 503, "+
-			"so check that no catch-all route serves it and that no former leader has restarted with its old role; "+
-			"if only the response body identifies the leader, set --primary-match to a pattern that no follower matches",
-			zap.String("path", cmp.Or(a.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
+	if len(claimants) < 2 {
+		return
 	}
+
+	a.warnedContested = true
+	if a.cfg.Checks.PrimarySend != "" {
+		d.notices.add(zap.WarnLevel, "several backends claim to be the leader: check that no follower's reply matches "+
+			"primary-match, and that no former leader has restarted with its old role")
+		return
+	}
+	d.notices.add(zap.WarnLevel, "several backends claim to be the leader: followers must answer the primary path with 503, "+
+		"so check that no catch-all route serves it and that no former leader has restarted with its old role; "+
+		"if only the response body identifies the leader, set --primary-match to a pattern that no follower matches",
+		zap.String("path", cmp.Or(a.cfg.Checks.PrimaryPath, healthcheck.PathPrimary)))
 }

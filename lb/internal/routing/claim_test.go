@@ -144,6 +144,24 @@ func TestOnlyNewClaimReplacesFrozenLeader(t *testing.T) {
 	}
 }
 
+func TestWarningForSentTextMentionsNoPath(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	runScript(t, scriptConfig(t, "send"), zap.New(core), func(s *script) {
+		for event := range strings.FieldsSeq("a=primary b=primary +3s a=primary b=primary") {
+			s.do(event)
+		}
+	})
+
+	warnings := logs.FilterMessageSnippet("several backends")
+	if warnings.Len() != 1 {
+		t.Fatalf("got %d warnings, want 1", warnings.Len())
+	}
+	if got := warnings.All()[0].Message; strings.Contains(got, "path") {
+		t.Errorf("the warning is %q, but these checks have no path", got)
+	}
+}
+
 // Each history lists the results of health checks. Those after the slash are repeated every second.
 func TestOnlyCurrentClaimsCauseWarning(t *testing.T) {
 	t.Parallel()

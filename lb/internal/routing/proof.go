@@ -1,0 +1,254 @@
+package routing
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+)
+
+// Every Redis server starts as a primary unless it is told otherwise, so its claim proves nothing, and the
+// order of claims proves little. If the checks supply evidence, the best proof wins instead:
+//
+//  1. A process that we see turn from a replica into a primary is served at once; see redisGroup.observe.
+//  2. A served process that has had proof stays, and clients wait while it is silent; see choose.
+//  3. Otherwise, a claimant gets a point for having been promoted, and one if a replica follows it. The
+//     highest score wins, unless something speaks against it; see doubt.
+//
+// If nobody wins, connections wait, and the claimants' states say why. "Which Redis server is the primary" in
+// docs/internals/balancer.md gives the reasons.
+
+const (
+	// firstAnswerTime is how long a claimant waits for the first checks of the other backends.
+	firstAnswerTime = 250 * time.Millisecond
+	// lapseTime is how long a silent server stands in the way of others, if it has never answered or its
+	// replicas have left it.
+	lapseTime = 15 * time.Second
+)
+
+const adviceReplicaOf = "; unless Sentinel settles this, run REPLICAOF on the server that is wrong"
+
+// decide sets d's View.
+func (g *redisGroup) decide(d *decision, nodes []Node, old *View, now time.Time) {
+	winner, objection := g.choose(d, now)
+	if winner != nil {
+		objection = g.explainLoss(winner)
+	}
+
+	leader, doubt := -1, ""
+	for i := range nodes {
+		n := &nodes[i]
+		followed := g.servers.of(n.Backend).primary
+		switch {
+		case n.Backend == winner:
+			if g.canLead(*n) {
+				leader = i
+			}
+		case n.Primary:
+			n.deposed = "it claims to be the primary, but " + objection
+			doubt = cmp.Or(doubt, "connections wait because "+n.Name()+" claims to be the primary, but "+objection)
+		case n.Up && winner != nil && followed != nil && followed != winner && g.servers.of(followed).Claims:
+			n.Ready, n.Reason = false, "it follows "+followed.Name()+", but the primary is "+winner.Name()
+		}
+	}
+
+	d.view = newView(nodes, leadership{index: leader}, old, now)
+	if leader < 0 {
+		d.view.Doubt = doubt
+	}
+
+	// Failed checks alone close no connections, but an answer that doesn't make a server the leader does.
+	keep := cmp.Or(winner, g.served.backend)
+	if keep != nil && g.servers.of(keep).current && (keep != winner || !keep.observation.Report.Primary) {
+		keep = nil
+	}
+	g.markClosures(d, keep, now)
+}
+
+// canLead reports whether the winner n gets new clients. A busy one does, so that they see its error and can
+// send SCRIPT KILL, unless a rival shows that it may have been replaced.
+func (g *redisGroup) canLead(n Node) bool {
+	if !g.servers.of(n.Backend).busy {
+		return n.Primary && !n.Suspect
+	}
+	return g.find(func(_ *Backend, s *redisServer) bool { return s.current && s.Claims }) == nil
+}
+
+// explainLoss returns the objection to every claim but winner's.
+func (g *redisGroup) explainLoss(winner *Backend) string {
+	name := winner.Name()
+	if g.servers.of(winner).current {
+		return name + " has better proof" + adviceReplicaOf
+	}
+	return name + ", which is failing its checks, has better proof; " +
+		"if that is gone for good, point a replica at the new primary, or remove " + name + " from the backends"
+}
+
+// choose returns the backend with the best proof, which may be busy or silent. If there is none, it returns
+// the objection to the claimants.
+func (g *redisGroup) choose(d *decision, now time.Time) (winner *Backend, objection string) {
+	g.lapseClaims(d, now)
+	claimants := slices.DeleteFunc(slices.Clone(g.backends), func(be *Backend) bool { return !g.mayClaim(d, be, now) })
+
+	// A successor shows that there has been a promotion that we missed.
+	incumbent := g.served.backend
+	if !slices.Contains(claimants, incumbent) || !g.isServed(incumbent) || g.hasSuccessor(incumbent) {
+		incumbent = nil
+	}
+	if incumbent != nil && g.served.proven {
+		// Sentinel can choose a server that has restarted as a primary, so there is no promotion to see. An
+		// operator's mistake looks the same, and moving the clients would then lose their data.
+		if rival := g.desertedFor(incumbent, true); rival != nil {
+			return nil, "the replicas of " + incumbent.Name() + " have moved to " + rival.Name() + ", which was not promoted" + adviceReplicaOf
+		}
+		return incumbent, ""
+	}
+
+	best, points := g.findBest(claimants)
+	switch {
+	case len(best) == 0:
+		return nil, "" // there is nobody to object to
+	case slices.Contains(best, incumbent):
+		winner = incumbent
+	case len(best) > 1:
+		return nil, g.explainTie(best)
+	default:
+		winner = best[0]
+		if objection := g.doubt(d, winner, points, now); objection != "" {
+			return nil, objection
+		}
+	}
+
+	if g.servers.of(winner).current {
+		g.serve(winner, points > 0)
+	}
+	return winner, ""
+}
+
+// lapseClaims ends the claim of a silent server whose replicas have left it, since its host may be gone for
+// good.
+func (g *redisGroup) lapseClaims(d *decision, now time.Time) {
+	for be, s := range g.servers {
+		if !s.Claims || s.silentSince.IsZero() || g.desertedFor(be, false) == nil {
+			continue
+		}
+		if g.desertedFor(be, true) != nil || d.reached(s.silentSince.Add(lapseTime), now) {
+			s.outdated = true
+		}
+	}
+}
+
+// desertedFor returns another claimant that a replica follows, provided that none is connected to be.
+// Otherwise it returns nil. If mustBeRepointed is set, only a replica that we saw move counts.
+func (g *redisGroup) desertedFor(be *Backend, mustBeRepointed bool) *Backend {
+	if g.find(func(_ *Backend, s *redisServer) bool { return s.primary == be && s.Linked }) != nil {
+		return nil
+	}
+
+	replica := g.find(func(_ *Backend, s *redisServer) bool {
+		followsRival := s.primary != nil && s.primary != be && g.servers.of(s.primary).Claims
+		return followsRival && (s.repointed || !mustBeRepointed)
+	})
+	if replica == nil {
+		return nil
+	}
+	return g.servers.of(replica).primary
+}
+
+// mayClaim reports whether be competes for the lead. One that has never shown its role does for a while,
+// because it could be the real primary.
+func (g *redisGroup) mayClaim(d *decision, be *Backend, now time.Time) bool {
+	s := g.servers.of(be)
+	if !s.known {
+		return s.busy || !d.reached(s.listedAt.Add(lapseTime), now)
+	}
+	return s.Claims && (s.current || !s.outdated)
+}
+
+// findBest returns the claimants with the highest score.
+func (g *redisGroup) findBest(claimants []*Backend) (best []*Backend, top int) {
+	for _, be := range claimants {
+		points := 0
+		if g.isPromoted(be) {
+			points++
+		}
+		if g.isFollowed(be) {
+			points++
+		}
+
+		if points > top {
+			best, top = nil, points
+		}
+		if points == top {
+			best = append(best, be)
+		}
+	}
+	return best, top
+}
+
+// isPromoted reports whether be's process has been promoted, and nothing shows a later promotion.
+func (g *redisGroup) isPromoted(be *Backend) bool {
+	s := g.servers.of(be)
+	return s.WasReplica && !s.outdated && !g.hasSuccessor(be)
+}
+
+// hasSuccessor reports whether one of be's replicas has been promoted and claims the lead.
+func (g *redisGroup) hasSuccessor(be *Backend) bool {
+	history := g.servers.of(be).History
+	return history != "" && g.find(func(_ *Backend, s *redisServer) bool {
+		return s.Claims && s.WasReplica && !s.outdated && s.Parent == history
+	}) != nil
+}
+
+// isFollowed reports whether be has a replica, which need not be a backend.
+func (g *redisGroup) isFollowed(be *Backend) bool {
+	s := g.servers.of(be)
+	return (s.current && s.HasReplicas) || g.find(func(_ *Backend, s *redisServer) bool { return s.primary == be }) != nil
+}
+
+// explainTie returns the objection when several backends have the highest score.
+func (g *redisGroup) explainTie(best []*Backend) string {
+	var names []string
+	for _, be := range best {
+		if !g.servers.of(be).known {
+			return explainUnknown(be)
+		}
+		names = append(names, be.Name())
+	}
+	return "the proof is equally good for " + strings.Join(names, " and ") + adviceReplicaOf
+}
+
+func explainUnknown(be *Backend) string {
+	return be.Name() + " has yet to show its role, and may have better proof; if it is gone for good, remove it from the backends"
+}
+
+// doubt returns why be, which alone has the highest score, must not take over, or "" if it may.
+func (g *redisGroup) doubt(d *decision, be *Backend, points int, now time.Time) string {
+	unchecked := g.find(func(other *Backend, s *redisServer) bool {
+		return other.observation.Status == healthcheck.Unchecked && !d.reached(s.listedAt.Add(firstAnswerTime), now)
+	})
+	if unchecked != nil {
+		return explainUnknown(unchecked)
+	}
+
+	// A primary that has restarted has lost its proof, and a replica may be following its old settings.
+	last := g.served.backend
+	anotherLed := last != nil && last != be
+	if anotherLed && g.served.proven && !g.isServed(last) && g.servers.of(last).Claims && !g.isPromoted(be) {
+		return "so does " + last.Name() + ", which was the primary until it restarted" + adviceReplicaOf
+	}
+	if points > 0 {
+		return ""
+	}
+
+	const noProof = "it has neither a replica nor the latest promotion, and "
+	if replica := g.find(func(_ *Backend, s *redisServer) bool { return s.isReplica() }); replica != nil {
+		return noProof + replica.Name() + " follows " + g.servers.of(replica).Upstream + adviceReplicaOf
+	}
+	if anotherLed {
+		return noProof + "the last primary was " + last.Name() + "; to accept it anyway, point a replica at it or restart the balancer"
+	}
+	return ""
+}

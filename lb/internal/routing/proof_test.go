@@ -1,0 +1,328 @@
+package routing
+
+import (
+	"cmp"
+	"errors"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/dengine/dengine/healthcheck"
+	"go.uber.org/zap"
+)
+
+// A fakeRedis is a server that keeps the facts in INFO the way Redis does.
+type fakeRedis struct {
+	healthcheck.Evidence
+	condition string // "" if it answers, or else dead, frozen or busy
+	upstream  string // name of its primary, if it is a replica
+}
+
+// A redisWorld is a group of servers behind a balancer. At first, a is the primary of b and c, and the
+// balancer is running. Its events are:
+//
+//	b:promote     REPLICAOF NO ONE
+//	b:follow-a    REPLICAOF a
+//	b:restart     b restarts as an empty primary, between two checks
+//	b:reload      b restarts as a primary with its data
+//	b:restart-a   b restarts as a replica of a
+//	b:dead        b is killed; likewise, b:frozen and b:busy. b:wake ends those two
+//	b:resetstat   CONFIG RESETSTAT
+//	stop, start   the balancer stops or starts
+//	+1s           time passes
+//
+// Every server is checked after each event. Events that are joined by commas happen between two checks.
+type redisWorld struct {
+	servers map[string]*fakeRedis
+	order   string // of the checks
+	nat     bool   // replicas know their primary by an address that the balancer doesn't
+	ids     int
+}
+
+func (w *redisWorld) newID() string {
+	w.ids++
+	return strconv.Itoa(w.ids)
+}
+
+func (w *redisWorld) apply(event string) {
+	name, verb, _ := strings.Cut(event, ":")
+	verb, upstream, _ := strings.Cut(verb, "-")
+	s := w.servers[name]
+	switch verb {
+	case "promote":
+		if s.upstream != "" {
+			s.upstream, s.Parent, s.History = "", s.History, w.newID()
+		}
+	case "follow":
+		s.upstream = upstream
+	case "restart":
+		w.servers[name] = &fakeRedis{Evidence: healthcheck.Evidence{Process: w.newID(), History: w.newID()}, upstream: upstream}
+	case "reload":
+		w.servers[name] = &fakeRedis{Evidence: healthcheck.Evidence{Process: w.newID(), History: w.newID(), Parent: s.History}}
+	case "resetstat":
+		s.WasReplica = false
+	case "wake":
+		s.condition = ""
+	case "dead", "frozen", "busy":
+		s.condition = verb
+	default:
+		panic("unknown event " + event)
+	}
+
+	for _, s := range w.servers {
+		if w.isLinked(s) {
+			s.WasReplica, s.History = true, w.servers[s.upstream].History
+		}
+	}
+}
+
+func (w *redisWorld) isLinked(s *fakeRedis) bool {
+	isRunning := func(s *fakeRedis) bool { return s.condition == "" || s.condition == "busy" }
+	return s.upstream != "" && isRunning(s) && isRunning(w.servers[s.upstream])
+}
+
+// check returns what the guide's recipe sees.
+func (w *redisWorld) check(name string) healthcheck.Observation {
+	s := w.servers[name]
+	switch s.condition {
+	case "dead":
+		return parseResult(name, "refused")
+	case "frozen":
+		return parseResult(name, "silent")
+	case "busy":
+		o := healthcheck.Failure(errors.New("the server answered -BUSY"))
+		o.Evidence.Busy = true
+		return o
+	}
+
+	e := s.Evidence
+	e.Claims, e.Linked, e.Upstream = s.upstream == "", w.isLinked(s), s.upstream
+	if w.nat && !e.Claims {
+		e.Upstream += ".internal"
+	}
+	for _, other := range w.servers {
+		e.HasReplicas = e.HasReplicas || (other.upstream == name && w.isLinked(other))
+	}
+
+	o := parseResult(name, "neither")
+	if e.Claims {
+		o = parseResult(name, "primary")
+	} else if e.Linked {
+		o = parseResult(name, "replica")
+	}
+	o.Evidence = e
+	return o
+}
+
+// play runs a history. It calls inspect for each step of the form "=WANT".
+func (w *redisWorld) play(t *testing.T, history string, inspect func(s *script, want string)) {
+	t.Helper()
+	w.servers = make(map[string]*fakeRedis)
+	for _, event := range []string{"a:restart", "b:restart-a", "c:restart-a"} {
+		w.apply(event)
+	}
+
+	for life := range strings.SplitSeq(history, "stop") {
+		down, up, wasStopped := strings.Cut(life+" ", " start ")
+		if !wasStopped {
+			down, up = "", life
+		}
+		for event := range strings.FieldsSeq(down) {
+			w.apply(event)
+		}
+
+		runScript(t, scriptConfig(t, "send"), zap.NewNop(), func(s *script) {
+			w.checkAll(s)
+			for step := range strings.FieldsSeq(up) {
+				w.step(s, step, inspect)
+			}
+		})
+	}
+}
+
+func (w *redisWorld) step(s *script, step string, inspect func(s *script, want string)) {
+	switch {
+	case step[0] == '=':
+		inspect(s, step[1:])
+	case step[0] == '+', strings.HasPrefix(step, "reload="):
+		s.do(step)
+	default:
+		for event := range strings.SplitSeq(step, ",") {
+			w.apply(event)
+		}
+		w.checkAll(s)
+	}
+}
+
+func (w *redisWorld) checkAll(s *script) {
+	for range 2 {
+		for name := range strings.SplitSeq(w.order, "") {
+			if be := s.find(name); be != nil {
+				s.observe(be, nil, w.check(name))
+			}
+		}
+	}
+	synctest.Wait()
+}
+
+// playRedis runs a history with every order of checks, with and without NAT.
+func playRedis(t *testing.T, history string, inspect func(s *script, want string) (got string)) {
+	t.Helper()
+	for _, order := range []string{"abc", "acb", "bac", "bca", "cab", "cba"} {
+		for _, nat := range []bool{false, true} {
+			w, nth := redisWorld{order: order, nat: nat}, 0
+			w.play(t, history, func(s *script, want string) {
+				nth++
+				if got := inspect(s, want); got != want {
+					t.Errorf("%s\n(order %s, NAT %t): expectation %d is %q, but got %q", history, order, nat, nth, want, got)
+				}
+			})
+		}
+	}
+}
+
+// "=b" means that new clients reach b. "=wait" means that they wait, and "=doubt" that the operator is also
+// told why.
+func TestRedisPrimaryWithBestProofIsServed(t *testing.T) {
+	t.Parallel()
+	const failover = "a:dead b:promote c:follow-b "
+	for name, history := range map[string]string{
+		"a replica restarts as a primary":      "b:restart =a a:frozen =doubt +1m =doubt a:wake =a stop start =a",
+		"it restarts from its snapshot":        "b:reload =a stop start =a",
+		"the only replica does":                "c:dead b:restart =a a:frozen =doubt a:wake =a",
+		"a former primary returns":             failover + "a:reload =b b:frozen =doubt b:wake =b stop start =b",
+		"an empty server is added":             "stop c:restart start reload=ab =a reload=abc c:wake =a stop start =a",
+		"it joins a lone server":               "stop b:dead c:dead start =a b:restart =a",
+		"a failover":                           "a:dead =wait b:promote =b",
+		"a switchover":                         "b:promote =b c:follow-b =b a:follow-b =b",
+		"a switchover back":                    "b:promote c:follow-b a:follow-b a:promote =a",
+		"two promotions in a row":              "b:promote c:promote =c",
+		"a failover is aborted":                "b:promote =b b:follow-a =a a:frozen =wait a:wake =a",
+		"it is aborted after a replica moved":  "b:promote c:follow-b c:follow-a =doubt b:follow-a =a",
+		"two servers":                          "c:dead b:promote =b a:dead =b a:reload =b stop start =b",
+		"a single server":                      "stop b:dead c:dead start =a a:dead =wait a:reload =a",
+		"a new primary restarts with its data": failover + "b:dead b:reload =b",
+		"so does one without replicas":         "c:dead a:frozen b:promote b:dead b:reload =b",
+
+		"the balancer starts in a failover":    "stop b:promote start =doubt c:follow-b =b",
+		"it starts in a second failover":       failover + "a:restart-b stop c:promote start =doubt a:follow-c =c",
+		"it misses a promotion":                "b:restart-a,b:promote =doubt c:follow-b =b",
+		"it misses one among two servers":      "c:dead b:restart-a,b:promote =b",
+		"it starts after two promotions":       "stop a:dead b:promote c:follow-b c:promote start =c",
+		"two primaries without proof":          "stop b:restart c:dead start =doubt +1m =doubt b:follow-a =a",
+		"only an outdated primary":             "c:dead b:promote b:dead =doubt +1m =doubt stop start =a",
+		"a standby is started as a primary":    "b:dead c:dead a:dead b:reload =doubt reload=b =b",
+		"a replica follows a dead server":      "stop a:dead b:restart start =doubt +1m =doubt c:follow-b =b",
+		"no proof, and a silent server":        "stop b:frozen c:dead start =doubt +14999ms =doubt +1ms =a",
+		"that server is the real primary":      "stop b:promote b:frozen c:dead start +15s =a b:wake =b",
+		"proof, and a silent server":           "stop b:frozen start =a",
+		"the statistics are reset":             "c:dead a:dead b:promote b:resetstat a:restart =b b:frozen =doubt",
+		"a stalled replica is promoted late":   "b:frozen a:dead c:promote =c b:wake,b:promote =c",
+		"Sentinel has given up on it":          "b:frozen b:wake,b:promote =doubt b:follow-a =a",
+		"a promoted primary's host dies":       failover + "a:restart-b b:frozen a:reload =doubt c:follow-a =a",
+		"its replica restarts to follow":       failover + "b:frozen a:reload c:restart-a =doubt +14999ms =doubt +1ms =a b:wake =a",
+		"a replica restarts with old settings": failover + "b:reload a:reload c:restart-a =b b:frozen +5s =doubt b:wake =b",
+		"and then the primary restarts":        failover + "a:reload c:restart-a b:reload =doubt c:follow-b =b",
+		"Sentinel picks a restarted replica":   "b:restart c:follow-b =doubt a:follow-b =b",
+		"it picks one after a crash":           "b:restart a:dead =doubt c:follow-b =b",
+
+		"a busy primary":             "a:busy =a +1m =a a:wake =a",
+		"a busy primary has a rival": "b:restart a:busy =doubt a:wake =a",
+		"a busy primary is replaced": "a:busy b:promote =b",
+		"it is busy at the start":    "stop a:busy start =a +1m =a",
+		"a busy replica":             "b:busy =a a:dead =wait",
+	} {
+		t.Run(name, func(t *testing.T) {
+			playRedis(t, history, func(s *script, _ string) string {
+				switch v := s.View(); {
+				case v.Writer() != nil:
+					return v.Writer().Name()
+				case v.Doubt != "" && s.Outage(0) == v.Doubt:
+					return "doubt"
+				}
+				return "wait"
+			})
+		})
+	}
+}
+
+// "=a/abc" means that a keeps its writers, and all three keep their readers.
+func TestRedisConnectionsAreClosed(t *testing.T) {
+	t.Parallel()
+	for name, history := range map[string]string{
+		"a stalled primary":     "=a/abc b:restart a:frozen =a/abc +1m =a/abc",
+		"a busy primary":        "a:busy +1m =a/abc",
+		"a switchover":          "b:promote =b/abc",
+		"a doubt":               "b:restart c:follow-b =/abc",
+		"a frozen replica":      "b:frozen +9999ms =a/abc +1ms =a/ac b:wake =a/abc",
+		"two shorter stalls":    "b:frozen +9s b:wake b:frozen +9s =a/abc",
+		"a busy replica":        "b:busy +1m =a/abc",
+		"nobody else can serve": "a:frozen b:frozen c:frozen +1m =a/abc a:wake =a/a",
+		"a replaced primary":    "a:frozen +5s b:promote =b/abc +5s =b/bc",
+	} {
+		t.Run(name, func(t *testing.T) {
+			playRedis(t, history, func(s *script, _ string) string {
+				writers, readers := "", ""
+				for _, be := range s.All() {
+					if s.View().MustClose(be, true) == "" {
+						writers += be.Name()
+					}
+					if s.View().MustClose(be, false) == "" {
+						readers += be.Name()
+					}
+				}
+				return writers + "/" + readers
+			})
+		})
+	}
+}
+
+func TestOnlyTheRedisPrimaryAndItsReplicasServeReads(t *testing.T) {
+	t.Parallel()
+	playRedis(t, "=abc b:restart =ac c:restart-b =a c:follow-a =ac", func(s *script, _ string) (readers string) {
+		for _, i := range s.View().Readers {
+			readers += s.View().Nodes[i].Name()
+		}
+		return readers
+	})
+}
+
+// A primary that was paused during a failover still has its proof, and may answer before its successor.
+func TestProvenClaimWaitsBrieflyForFirstChecks(t *testing.T) {
+	t.Parallel()
+	w := redisWorld{order: "ac"}
+	w.play(t, "=none +249ms =none +1ms =a", func(s *script, want string) {
+		if got := cmp.Or(s.View().Writer().Name(), "none"); got != want {
+			t.Errorf("the leader is %s, want %s", got, want)
+		}
+	})
+}
+
+// The stall was too short for a check to time out.
+func TestPromotionThatWasOvertakenDoesNotWin(t *testing.T) {
+	t.Parallel()
+	w := redisWorld{order: "abc"}
+	w.play(t, "=overtake", func(s *script, _ string) {
+		for _, name := range []string{"c", "b"} {
+			w.apply(name + ":promote")
+			s.observe(s.find(name), nil, w.check(name))
+		}
+		if got := s.View().Writer().Name(); got != "c" {
+			t.Errorf("the leader is %q, want c", got)
+		}
+	})
+}
+
+func TestChecksThatLoseTheirEvidenceFallBackToOrderOfClaims(t *testing.T) {
+	t.Parallel()
+	w := redisWorld{order: "abc"}
+	w.play(t, "=reloaded", func(s *script, _ string) {
+		for event := range strings.FieldsSeq("a=primary b=replica c=replica b=primary") {
+			s.do(event)
+		}
+		if got := s.View().Writer().Name(); got != "b" {
+			t.Errorf("the leader is %q, want b", got)
+		}
+	})
+}

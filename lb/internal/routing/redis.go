@@ -1,0 +1,184 @@
+package routing
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+)
+
+// redisGroup is what a claimArbiter knows about the processes behind Redis or Valkey backends. This file
+// keeps that up to date, and proof.go chooses the primary.
+type redisGroup struct {
+	*roster
+	servers perBackend[redisServer]
+	served  servedProcess
+}
+
+type redisServer struct {
+	// Evidence is from the last reply that had any. A claim lasts while its process is busy or silent, and
+	// ends when its port closes.
+	healthcheck.Evidence
+
+	listedAt    time.Time // when it became a backend
+	known       bool      // it has shown its role, or refused a check
+	current     bool      // Evidence is from its latest check
+	busy        bool      // its latest check got an error that clients would get too
+	silentSince time.Time // when it stopped giving either kind of answer; zero while it does
+
+	// outdated is set if another server has been promoted since this process last answered as a replica, or
+	// if its claim has lapsed.
+	outdated bool
+	// repointed is set if we saw this replica being given another primary since the served process changed.
+	// One that restarts with another primary in its settings doesn't count, because those may be old.
+	repointed bool
+
+	primary *Backend // the backend that it follows, if it is a replica that answers; see findPrimaries
+}
+
+func (s *redisServer) isReplica() bool { return s.current && !s.Claims }
+
+// A servedProcess is the current or most recent leader.
+type servedProcess struct {
+	backend *Backend
+	process string
+	proven  bool // it has had proof, unlike a lone server
+}
+
+// observe is like arbiter.observe.
+func (g *redisGroup) observe(be *Backend, o healthcheck.Observation, now time.Time) {
+	s, e := g.servers.of(be), o.Evidence
+	last := *s
+	s.current, s.busy = e.Process != "", e.Busy
+	s.known = s.known || s.current || o.Status.ShowsRole() || o.Status == healthcheck.Refused
+
+	switch {
+	case s.current, s.busy:
+		s.silentSince = time.Time{}
+	case o.Status == healthcheck.Up: // the checks ask for no evidence, or no longer do
+		*s = redisServer{known: true}
+	case o.Status == healthcheck.Refused:
+		s.Claims, s.silentSince = false, time.Time{}
+	case s.silentSince.IsZero():
+		s.silentSince = now
+	}
+	if !s.current {
+		return
+	}
+
+	// What a process does right after a stall may be a command that its sender has given up on.
+	same := e.Process == last.Process
+	witnessed := same && last.current && !last.outdated
+
+	s.Evidence = e
+	s.WasReplica = e.WasReplica || !e.Claims || (same && last.WasReplica) // the counter can be reset, or missing
+	s.outdated = same && last.outdated && e.Claims
+	s.repointed = same && !e.Claims && (last.repointed || (witnessed && e.Upstream != last.Upstream))
+
+	if witnessed && e.Claims && !last.Claims {
+		for _, other := range g.servers {
+			other.outdated = true
+		}
+		g.serve(be, true)
+	}
+}
+
+// serve records that be's process leads.
+func (g *redisGroup) serve(be *Backend, proven bool) {
+	s := g.servers.of(be)
+	if !g.isServed(be) {
+		g.served = servedProcess{backend: be, process: s.Process}
+		for _, other := range g.servers {
+			other.repointed = false
+		}
+	}
+	g.served.proven = g.served.proven || proven
+	s.outdated = false
+}
+
+// isServed reports whether be still has the process that leads, or led last.
+func (g *redisGroup) isServed(be *Backend) bool {
+	return be == g.served.backend && g.servers.of(be).Process == g.served.process
+}
+
+// refresh prepares for a decision, and reports whether there is evidence to base it on. There is none if the
+// patterns select a primary that doesn't call itself one.
+func (g *redisGroup) refresh(now time.Time) bool {
+	g.servers.keep(g.backends)
+	if g.servers[g.served.backend] == nil {
+		g.served = servedProcess{}
+	}
+
+	hasEvidence, overruled := false, false
+	for _, be := range g.backends {
+		s := g.servers.of(be)
+		if s.listedAt.IsZero() {
+			s.listedAt = now
+		}
+		hasEvidence = hasEvidence || s.Process != "" || (s.busy && !s.known)
+		overruled = overruled || (be.observation.Report.Primary && !s.Claims)
+	}
+	if !hasEvidence || overruled {
+		return false
+	}
+
+	g.findPrimaries()
+	return true
+}
+
+// findPrimaries works out whom each replica follows. Addresses can differ behind NAT, and a replica keeps its
+// old history until it has connected, so each is the other's fallback.
+func (g *redisGroup) findPrimaries() {
+	for _, s := range g.servers {
+		s.primary = nil
+		if !s.isReplica() {
+			continue
+		}
+
+		byAddress := g.find(func(be *Backend, _ *redisServer) bool {
+			return s.Upstream == hostPort(be.HTTP) || s.Upstream == be.Pool.Addr
+		})
+		byHistory := g.find(func(_ *Backend, other *redisServer) bool {
+			return other.Claims && s.History != "" && s.History == other.History
+		})
+		if s.Linked {
+			// A server that has been busy ever since we met it has not shown its history.
+			busy := g.find(func(_ *Backend, other *redisServer) bool { return other.busy && !other.known })
+			s.primary = cmp.Or(byHistory, byAddress, busy)
+		} else {
+			s.primary = cmp.Or(byAddress, byHistory)
+		}
+	}
+}
+
+// find returns the first backend that satisfies match, or nil.
+func (g *redisGroup) find(match func(*Backend, *redisServer) bool) *Backend {
+	for _, be := range g.backends {
+		if match(be, g.servers.of(be)) {
+			return be
+		}
+	}
+	return nil
+}
+
+// frozenTime is how long a server must be silent to lose its readers. A subscriber never sends anything, so
+// it has no way to notice, but a slow command must not cost it its messages.
+const frozenTime = 10 * time.Second
+
+// markClosures closes the writers of every backend but keep, and the readers of a frozen one if they have
+// somewhere else to go. keep may be nil.
+func (g *redisGroup) markClosures(d *decision, keep *Backend, now time.Time) {
+	v := d.view
+	v.closeRemoved = NotPrimary
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		if n.Backend == keep {
+			continue
+		}
+
+		n.closeWriters = NotPrimary
+		if n.TimedOut() && len(v.Readers) > 0 && d.reached(g.servers.of(n.Backend).silentSince.Add(frozenTime), now) {
+			n.closeReaders = Unreachable
+		}
+	}
+}
