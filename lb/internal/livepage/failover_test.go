@@ -133,6 +133,21 @@ func TestOutageAtStartupIsKept(t *testing.T) {
 	}
 }
 
+func TestSlowStartUnderLauncherIsOutageOnlyWithFault(t *testing.T) {
+	t.Parallel()
+	for name, faults := range map[string]map[string]fault{"no fault": nil, "a node is down": {"n2": {Kind: "down"}}} {
+		h := history{troubles: make(map[string]trouble), hasLauncher: true}
+		waiting := state{At: 1000, Launcher: &launcherStatus{Faults: faults}}
+		h.record(state{}, &waiting, nil)
+		started := state{At: 3500, Since: 3500, Leader: "n1", Launcher: new(launcherStatus)}
+		h.record(waiting, &started, nil)
+
+		if got, want := started.Failover != nil, faults != nil; got != want {
+			t.Errorf("%s: shown as an outage = %v, want %v", name, got, want)
+		}
+	}
+}
+
 func TestStalledBalancerDoesNotVouchForWhatItMissed(t *testing.T) {
 	t.Parallel()
 	l := newTimeline()

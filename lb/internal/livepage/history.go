@@ -134,6 +134,9 @@ type counters struct {
 
 // history stores the last few minutes of samples, events and slow requests.
 type history struct {
+	hasLauncher bool // dengine-up runs the nodes
+	sawFault    bool // it has reported a fault
+
 	prev       counters // as of the last sample
 	lastLeader string
 	resumedAt  int64              // when the balancer's latest stall ended
@@ -170,7 +173,17 @@ func (h *history) record(prev state, cur *state, c *counters) {
 	}
 	cur.Launcher = h.faults.extend(*cur)
 	cur.Failover = nextFailover(prev, *cur, h.lastLeader)
+	h.sawFault = h.sawFault || (cur.Launcher != nil && len(cur.Launcher.Faults) > 0)
+	if h.wasSlowStart(cur.Failover) {
+		cur.Failover = nil
+	}
 	cur.Events = h.addEvents(prev, *cur)
+}
+
+// wasSlowStart reports whether f only covers the time that the launcher took to start a healthy cluster.
+func (h *history) wasSlowStart(f *failover) bool {
+	foundFirstLeader := f != nil && f.From == "" && f.Node != ""
+	return foundFirstLeader && f.LastLoss == 0 && h.hasLauncher && !h.sawFault
 }
 
 // followsStall reports whether the balancer stopped running between prev and s, for example because

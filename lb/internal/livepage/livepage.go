@@ -104,7 +104,7 @@ func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Con
 		localOnly:  access.IsLoopback(addr),
 		control:    c,
 		log:        log,
-		history:    history{prev: counters{at: time.Now()}, troubles: make(map[string]trouble)},
+		history:    history{prev: counters{at: time.Now()}, troubles: make(map[string]trouble), hasLauncher: c.enabled()},
 		viewers:    make(map[*viewer]struct{}),
 	}
 	page.update(false)
