@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/dengine/dengine/internal/http/http1"
 )
 
 // This file implements reading from the client. fasthttp only ever sees the headers of one request
@@ -122,10 +124,17 @@ type bodySource Conn
 
 func (s *bodySource) Read(p []byte) (int, error) {
 	c := (*Conn)(s)
-	if len(c.unread) > 0 {
-		return c.takeUnread(p), nil
+	if len(c.unread) == 0 {
+		// The rest of a small chunk is probably followed by others, which should be forwarded with it.
+		isSmallChunk := c.exchange.Head.Length == http1.Chunked && len(p) < len(readBuffer{})/4
+		if !isSmallChunk {
+			return c.receive(p)
+		}
+		if err := c.fill(); err != nil {
+			return 0, err
+		}
 	}
-	return c.receive(p)
+	return c.takeUnread(p), nil
 }
 
 func (s *bodySource) Buffered() int { return len(s.unread) }
@@ -133,16 +142,27 @@ func (s *bodySource) Buffered() int { return len(s.unread) }
 func (s *bodySource) ReadByte() (byte, error) {
 	c := (*Conn)(s)
 	if len(c.unread) == 0 {
-		c.buffer = readBufferPool.Get().(*readBuffer)
-		n, err := c.receive(c.buffer[:])
-		if err != nil {
-			c.setUnread(nil)
+		if err := c.fill(); err != nil {
 			return 0, err
 		}
-		c.unread = c.buffer[:n]
 	}
 
-	var b [1]byte
-	c.takeUnread(b[:])
-	return b[0], nil
+	b := c.unread[0]
+	c.unread = c.unread[1:]
+	if len(c.unread) == 0 {
+		c.setUnread(nil)
+	}
+	return b, nil
+}
+
+// fill receives more unread bytes. There must be none left.
+func (c *Conn) fill() error {
+	c.buffer = readBufferPool.Get().(*readBuffer)
+	n, err := c.receive(c.buffer[:])
+	if err != nil {
+		c.setUnread(nil)
+		return err
+	}
+	c.unread = c.buffer[:n]
+	return nil
 }

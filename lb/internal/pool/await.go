@@ -23,7 +23,8 @@ func newReader(c *Conn, size int) *bufio.Reader {
 }
 
 // Await blocks until c.Reader has data, and otherwise returns the error that a read would. The connection
-// holds no buffer in the meantime, since a stream can be quiet for hours. c.Supervisor must be nil.
+// holds no buffer in the meantime, since a stream can be quiet for hours. If the wait itself fails,
+// c.Reader is unusable until another one succeeds. c.Supervisor must be nil.
 func (c *Conn) Await(deadline time.Time) error {
 	if c.Reader.Buffered() > 0 {
 		return nil
@@ -42,8 +43,6 @@ func (c *Conn) Await(deadline time.Time) error {
 		c.lendBuffer()
 		return false
 	})
-
-	c.takeBuffer()
 	if err != nil {
 		return err
 	}

@@ -9,10 +9,17 @@ type batch struct {
 	n   int
 }
 
-// readBatch reads once from r.
+// bulkBytes is the size of a read after which more data has probably arrived.
+const bulkBytes = 8 << 10
+
+// readBatch reads what has arrived from r, which must not block. The error can be EAGAIN, even with data.
 func readBatch(r io.Reader) (batch, error) {
 	buf := copyBufferPool.Get().(*copyBuffer)
 	n, err := r.Read(buf[:])
+	for last := n; last >= bulkBytes && n < len(buf)/2 && err == nil; n += last {
+		last, err = r.Read(buf[n:])
+	}
+
 	if n == 0 {
 		copyBufferPool.Put(buf)
 		return batch{}, err

@@ -18,9 +18,6 @@ import (
 // memory. Detaching takes a few microseconds, which ordinary responses should not pay.
 const quietAfter = 10 * time.Millisecond
 
-// bulkBytes is the size of a read after which more data has probably arrived. Reading that directly saves a copy.
-const bulkBytes = 8 << 10
-
 // A bodyRelay forwards a response body as it arrives. It holds buffers only while it has data.
 type bodyRelay struct {
 	*stream
@@ -109,7 +106,7 @@ func (r *bodyRelay) copy(w io.Writer) error {
 		if err != nil && !errors.Is(err, unix.EAGAIN) {
 			return err
 		}
-		isBulk = b.n >= bulkBytes
+		isBulk = b.n >= bulkBytes // reading on without a wait saves a copy
 	}
 	return io.EOF
 }
@@ -133,6 +130,8 @@ func (r *bodyRelay) awaitData() error {
 		switch {
 		case isUploading:
 			remaining = min(remaining, t.nextCheck(now))
+		case !r.detached && r.kind == events: // it will be quiet, and many can start at once
+			remaining = 0
 		case !r.detached:
 			remaining = min(remaining, quietAfter)
 		}

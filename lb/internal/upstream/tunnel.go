@@ -47,11 +47,16 @@ func readClient(client *httpserver.Tunnel, deadline time.Time) (b batch, err err
 }
 
 // readTunnel waits for the backend's next data.
-func (s *stream) readTunnel(deadline time.Time) (batch, error) {
+func (s *stream) readTunnel(deadline time.Time) (b batch, err error) {
 	if err := s.await(deadline); err != nil {
 		return batch{}, err
 	}
-	return readBatch(s.conn.Reader)
+
+	s.conn.Poll(func() { b, err = readBatch(s.conn.Reader) })
+	if errors.Is(err, unix.EAGAIN) {
+		return b, nil
+	}
+	return b, err
 }
 
 type halfCloser interface {
