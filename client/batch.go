@@ -15,20 +15,22 @@ import (
 const (
 	minConcurrency = 4                     // calls are sent alone while fewer than this many are in flight
 	maxBatchDelay  = 10 * time.Millisecond // how long a batch waits for the previous one
-	maxCallBytes   = 2 << 10               // larger calls are sent alone
 
 	// minUrgentConcurrency replaces minConcurrency for calls that have little time to wait for others.
 	minUrgentConcurrency = 32
 
-	// These limits keep an encoded batch below 110 kB, the most that HAProxy can retry.
 	maxBatchCalls = 128
-	maxBatchBytes = 48 << 10
+	maxBatchBytes = 108_000           // HAProxy can retry a body of up to 110 kB
+	maxCallBytes  = maxBatchBytes / 2 // larger calls are sent alone
+
+	// Calls above largeCallBytes fill batches so quickly that they count towards maxUnbatched too.
+	largeCallBytes = 2 << 10
 )
 
 // batcher collects concurrent calls into batches. A client has one for reads and one for writes.
 // docs/internals/clients.md describes the data flow and the failure modes. The list of calls is
-// guarded by the batcher's mutex until the batch closes. Results are written by the batch's
-// goroutine and read only after it closes done.
+// guarded by the batcher's mutex until the batch closes. A call's result is written by the batch's
+// goroutine and read only after it closes the call's done channel.
 type batcher struct {
 	format batchFormat
 	delay  time.Duration // maxBatchDelay, except in tests
@@ -54,7 +56,7 @@ func newBatchers(level Consistency, servers int) (reads, writes *batcher) {
 			unbatched: newSemaphores(servers, maxUnbatched),
 		}
 	}
-	return newBatcher(readFormat{level}), newBatcher(writeFormat{})
+	return newBatcher(newReadFormat(level)), newBatcher(writeFormat{})
 }
 
 // batch is a set of calls that share a request.
@@ -62,7 +64,6 @@ type batch struct {
 	server int // index into Client.urls
 	cancel context.CancelFunc
 	full   chan struct{}
-	done   chan struct{} // closed once the calls have their results
 
 	// These fields are guarded by batcher.mu. Only callers changes after the batch has closed.
 	calls   []*batchedCall
@@ -74,15 +75,29 @@ type batch struct {
 // execute the call, which must be sent alone from now on.
 type batchedCall struct {
 	request
+	size  int // see batchFormat
 	batch *batch
+	done  chan struct{} // closed once resp and err are final
 	resp  response
 	err   error
+
+	// Only the batch's goroutine uses these fields.
+	finished bool
+	sameKey  *batchedCall // another read of the same key
+}
+
+// finish hands the call's result to its caller, unless that has already happened.
+func (call *batchedCall) finish() {
+	if !call.finished {
+		call.finished = true
+		close(call.done)
+	}
 }
 
 // canBatch reports whether a call is of a kind that can share a request: it has a batcher, is small
 // and is not being traced.
 func canBatch(ctx context.Context, r *request) bool {
-	return r.batcher != nil && r.size() <= maxCallBytes && httptrace.ContextClientTrace(ctx) == nil
+	return r.batcher != nil && r.batcher.format.size(r) <= maxCallBytes && httptrace.ContextClientTrace(ctx) == nil
 }
 
 // isBusy reports whether enough calls are in flight for r to be worth batching.
@@ -93,13 +108,22 @@ func (b *batcher) isBusy(r *request) bool {
 	return b.active.Load() >= minConcurrency
 }
 
-// attemptInBatch adds the call to a batch and waits for its result.
+// attemptInBatch sends the call in a batch. A large call first waits for its turn.
 func (rt *retrier) attemptInBatch(ctx context.Context) attemptResult {
+	size := rt.req.batcher.format.size(&rt.req)
+	if size <= largeCallBytes {
+		return rt.joinBatch(ctx, size)
+	}
+	return rt.attemptInTurn(ctx, func(ctx context.Context) attemptResult { return rt.joinBatch(ctx, size) })
+}
+
+// joinBatch adds the call to a batch and waits for its result.
+func (rt *retrier) joinBatch(ctx context.Context, size int) attemptResult {
 	r, b := &rt.req, rt.req.batcher
 	result := attemptResult{batched: true}
 	result.resp.waitingSince = time.Now()
 
-	call := &batchedCall{request: *r}
+	call := &batchedCall{request: *r, size: size, done: make(chan struct{})}
 	b.join(rt.client, rt.server, call)
 
 	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
@@ -117,7 +141,7 @@ func (rt *retrier) attemptInBatch(ctx context.Context) attemptResult {
 	case <-ctx.Done():
 		result.resp.unsent = b.leave(call)
 		result.err = ctx.Err()
-	case <-call.batch.done:
+	case <-call.done:
 		b.leave(call)
 		result.resp, result.err = call.resp, call.err
 	}
@@ -135,7 +159,7 @@ func (rt *retrier) hedge(ctx context.Context, call *batchedCall) (response, erro
 	wg.Go(func() {
 		select {
 		case <-retryCtx.Done():
-		case <-call.batch.done:
+		case <-call.done:
 			succeeded := call.err == nil && call.resp.status != 0
 			if succeeded || settlesWrite(call.resp) {
 				settled = true
@@ -163,13 +187,15 @@ func (b *batcher) join(c *Client, server int, call *batchedCall) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	if b.open != nil && b.open.bytes+call.size > maxBatchBytes {
+		b.closeFull()
+	}
 	if b.open == nil || b.open.server != server {
 		ctx, cancel := context.WithCancel(context.Background())
 		b.open = &batch{
 			server: server,
 			cancel: cancel,
 			full:   make(chan struct{}),
-			done:   make(chan struct{}),
 		}
 		go b.run(ctx, c, b.open, b.previous)
 		b.previous = ctx.Done()
@@ -182,12 +208,17 @@ func (b *batcher) join(c *Client, server int, call *batchedCall) {
 	shared := b.open
 	call.batch = shared
 	shared.calls = append(shared.calls, call)
-	shared.bytes += call.size()
+	shared.bytes += call.size
 	shared.callers++
-	if len(shared.calls) == maxBatchCalls || shared.bytes >= maxBatchBytes {
-		b.open = nil
-		close(shared.full)
+	if len(shared.calls) == maxBatchCalls || shared.bytes+call.size > maxBatchBytes {
+		b.closeFull()
 	}
+}
+
+// closeFull lets the open batch go without waiting for the previous one. The caller must hold b.mu.
+func (b *batcher) closeFull() {
+	close(b.open.full)
+	b.open = nil
 }
 
 // expect makes batches wait for the callers of a batch of reads, until left is closed.
@@ -213,7 +244,7 @@ func (b *batcher) leave(call *batchedCall) (removed bool) {
 	}
 
 	shared.calls = slices.DeleteFunc(shared.calls, func(other *batchedCall) bool { return other == call })
-	shared.bytes -= call.size()
+	shared.bytes -= call.size
 	if shared.callers == 0 {
 		b.open = nil
 	}
@@ -222,8 +253,6 @@ func (b *batcher) leave(call *batchedCall) (removed bool) {
 
 // run lets a batch fill up while the previous one is in flight, then closes and sends it.
 func (b *batcher) run(ctx context.Context, c *Client, shared *batch, previous <-chan struct{}) {
-	defer close(shared.done)
-
 	delay := time.NewTimer(b.delay)
 	defer delay.Stop()
 	waitFor := func(left <-chan struct{}) (inTime bool) {
@@ -259,6 +288,9 @@ func (b *batcher) run(ctx context.Context, c *Client, shared *batch, previous <-
 	if ctx.Err() == nil {
 		b.attempt(ctx, c, shared)
 	}
+	for _, call := range shared.calls {
+		call.finish()
+	}
 }
 
 // attempt sends a closed batch once, and stores the result in each call.
@@ -292,7 +324,9 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 		resp = response{delivery: resp.delivery}
 	}
 	for _, call := range shared.calls {
-		call.resp, call.err = resp, err
+		if !call.finished {
+			call.resp, call.err = resp, err
+		}
 	}
 }
 

@@ -1,12 +1,17 @@
 package client_test
 
 import (
-	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/google/go-cmp/cmp"
@@ -34,50 +39,132 @@ func TestBatchedPutsPreserveValues(t *testing.T) {
 	f.wantAlone(int32(len(values)))
 }
 
-// If nodes changed their formatting, the client would silently fall back to package json.
-func TestFastParserAcceptsRealBatchResponse(t *testing.T) {
+// The batch's response is lost. A retry that differed from its write would get 422, and one that was
+// not recognised would fail its condition or add twice.
+func TestLoneRetryMatchesEveryKindOfBatchedWrite(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{Nodes: 1})
-	body := c.Do(http.MethodPost, "http://"+c.Frontend+"/kv/batch", `{"writes":[
-		{"idempotency_key":"1","put":"a","value":"1"},
-		{"idempotency_key":"2","put":"b","value":"2"}]}`).Body
+	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
+	etag := f.get("ok/text").ETag
 
-	for n, want := range map[int]bool{1: false, 2: true, 3: false} {
-		if _, got := client.ScanPutResults(body, n); got != want {
-			t.Errorf("scanPutResults(%q, %d) = %t, want %t", body, n, got, want)
-		}
+	results := sendBatch(t, f.client(dropResponse),
+		writer(ctx, client.Put("ok/ttl", "1", 90*time.Minute+time.Nanosecond)),
+		writer(ctx, client.Put("ok/empty", "", 0)),
+		writer(ctx, client.Delete("ok/missing")),
+		writer(ctx, client.Delete("ok/text"), client.If("ok/text", etag), client.IfAbsent("ok/\xff"), client.Put("ok/\xff", "\x00", time.Hour)),
+		writer(ctx, client.DeletePrefix("ok/dir/"), client.AddWithTTL("ok/n", -7, time.Hour)),
+	)
+
+	wantResults(t, results, "ok", "ok", "ok", "ok", "ok")
+	f.wantAlone(5)
+	if got := f.get("ok/n").Value; got != "-7" {
+		t.Errorf("sum = %s, want -7", got)
 	}
 }
 
-func TestFastParserDecodesReadsLikePackageJSON(t *testing.T) {
+func TestBatchesOfWritesFitInWhatHAProxyCanRetry(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, harness.Options{Nodes: 1})
-	url := "http://" + c.Frontend + "/kv/"
-	c.Do(http.MethodPut, url+"text?ttl=1h", "plain é")
-	c.Do(http.MethodPut, url+"escaped", "\"}]}\n\\n\x00é")
-	c.Do(http.MethodPut, url+"binary", "\xff")
-
-	body := c.Do(http.MethodPost, url+"get?partial", `{"keys":["text","missing}","escaped"]}`).Body
-	got, ok := client.ScanItems(body, 3)
-	if !ok {
-		t.Fatalf("scanItems rejected the response %q", body)
-	}
-	var want struct{ Items []client.WireItem }
-	if err := json.Unmarshal([]byte(body), &want); err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(want.Items, got); diff != "" {
-		t.Errorf("decoded items (-want +got):\n%s", diff)
-	}
-
-	for n := range len(body) {
-		if _, ok := client.ScanItems(body[:n], 3); ok {
-			t.Errorf("scanItems accepted the truncated response %q", body[:n])
+	f := newBatchFixture(t, node.Config{})
+	var largest atomic.Int64
+	db := f.clientAt(f.proxy(func(r *http.Request, _ string) action {
+		if !isBatch(r) {
+			f.alone.Add(1)
+		} else if r.ContentLength > 110_000 {
+			largest.Store(r.ContentLength)
 		}
-	}
+		return forward
+	}))
+	_, release := db.HoldBatches()
+	release()
 
-	body = c.Do(http.MethodPost, url+"get?partial", `{"keys":["text","binary"]}`).Body
-	if _, ok := client.ScanItems(body, 2); ok {
-		t.Errorf("scanItems accepted %q, want base64 values to be left to package json", body)
+	var next atomic.Int32
+	counts := callMany(db, 200, func(db *client.Client) string {
+		i := int(next.Add(1))
+		return writer(t.Context(), f.put(fmt.Sprint("ok/", i), strings.Repeat(`"`, i*7919%50_000)))(db)
+	})
+
+	wantAll(t, counts, 200, "ok")
+	f.wantAlone(0)
+	if size := largest.Load(); size != 0 {
+		t.Errorf("a batch had %d bytes, want at most 110,000", size)
+	}
+}
+
+// readers stores a value of each size, and returns a caller that reads it along with its result.
+func (f *batchFixture) readers(sizes ...int) (callers []caller, want []string) {
+	for i, size := range sizes {
+		key, value := fmt.Sprint("ok/", i), strings.Repeat("x", size)
+		f.do(f.put(key, value))
+		callers = append(callers, getter(f.t.Context(), key))
+		want = append(want, value)
+	}
+	return callers, want
+}
+
+func TestLargeValuesOfSimilarSizeAreReadInOneRoundTrip(t *testing.T) {
+	t.Parallel()
+	f := newBatchFixture(t, node.Config{})
+	callers, want := f.readers(100_000, 101_000, 120_000, 99_000)
+
+	wantResults(t, sendBatch(t, f.client(forward), callers...), want...)
+	f.wantAlone(0)
+}
+
+func TestBatchesOfReadsShrinkUntilValuesFit(t *testing.T) {
+	t.Parallel()
+	f := newBatchFixture(t, node.Config{})
+	callers, want := f.readers(slices.Repeat([]int{100_000}, 40)...)
+	db := f.client(forward)
+	wantResults(t, sendBatch(t, db, callers...), want...)
+	harness.Until(t, "the client to learn the size", func() bool { return db.ReadsPerBatch() < len(callers) })
+	f.alone.Store(0)
+
+	var next atomic.Int32
+	counts := callMany(db, len(callers), func(db *client.Client) string { return callers[next.Add(1)-1](db) })
+	wantAll(t, counts, len(callers), want[0])
+	f.wantAlone(0)
+}
+
+func TestBatchedReadReturnsBeforeLargerValuesHaveArrived(t *testing.T) {
+	t.Parallel()
+	body, server := io.Pipe()
+	db, _ := batchingClient(t, harness.WaitTimeout, func(r *http.Request) (*http.Response, error) {
+		if !isBatch(r) {
+			return respondAfter(r, 0, "retried")
+		}
+		return &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {kvbinary.MediaType}}, Body: body}, nil
+	})
+	results := sendBatch(t, db, getter(t.Context(), "large"), getter(t.Context(), "small"), getter(t.Context(), "small"))
+
+	page := (&kvbinary.Header{Items: 2}).Append(nil)
+	page = kvbinary.AppendItem(page, kvbinary.Item[string]{Key: "small", Value: "1", ETag: 1})
+	page = kvbinary.AppendItem(page, kvbinary.Item[string]{Key: "large", Value: "never complete", ETag: 2})
+	server.Write(page[:len(page)-1])
+	wantResults(t, results[1:], "1", "1")
+
+	server.Close()
+	wantResults(t, results[:1], "retried")
+}
+
+// Nodes of the previous version refuse the binary form in a request, and ignore it in Accept.
+func TestCallsWorkWithoutBinaryForm(t *testing.T) {
+	t.Parallel()
+	f, ctx := newBatchFixture(t, node.Config{}), t.Context()
+	db := f.clientAt(f.proxy(func(r *http.Request, _ string) action {
+		r.Header.Del("Accept")
+		if r.Header.Get("Content-Type") == kvbinary.MediaType {
+			r.Header.Set("Content-Type", "application/unknown")
+		}
+		return forward
+	}))
+	wantResults(t, sendBatch(t, db, writer(ctx, client.Put("ok/\xff", "\xfe", time.Hour)), getter(ctx, "ok/text")), "ok", "text")
+
+	list := func(db *client.Client) (items []string) {
+		for it, err := range db.List(ctx, "ok/") {
+			items = append(items, fmt.Sprint(it.Key, it.Value, it.ETag, it.Expires.IsZero(), err))
+		}
+		return items
+	}
+	if diff := cmp.Diff(list(f.other), list(db)); diff != "" {
+		t.Errorf("listed items (-binary +JSON):\n%s", diff)
 	}
 }

@@ -34,7 +34,7 @@
 //
 // # Concurrent calls
 //
-// When four or more goroutines call [Client.Get] or make small writes at the same time, the client
+// When four or more goroutines call [Client.Get] or write at the same time, the client
 // automatically batches their calls into shared requests, which multiplies its throughput. Each call
 // keeps its own result, error and deadline, but may wait up to 10 ms for the previous batch. Calls
 // with less than 450 ms left are batched only when 32 or more are in progress, and calls with a
@@ -43,7 +43,7 @@
 // During an outage, only a few of these calls are retried at a time. The rest wait in the client, and
 // are sent in batches as soon as the cluster responds again.
 //
-// Calls that cannot be batched, such as GetMany, List and writes of more than 2 KiB, each need their
+// Calls that cannot be batched, such as GetMany, List and writes of more than 50 kB, each need their
 // own connection, so they take turns once many are in progress. Renewals of locks and registrations,
 // watches and Wait's long polls never wait for other calls.
 //
@@ -55,8 +55,9 @@
 // A delayed copy of the write that acquires a lock or registers a key can arrive after the key has been
 // deleted. It then creates the key again, for one TTL. It never replaces a value.
 //
-// A Client sends at most 64 reads and 64 writes that cannot be batched per round trip, or 640 of each
-// per second if the cluster is 100 ms away. For more than that, use several Clients.
+// A Client sends at most 64 reads and 64 writes that are large or cannot be batched per round trip, or
+// 640 of each per second if the cluster is 100 ms away. Writes are large from 2 KiB, and reads from
+// about 8 kB. For more than that, use several Clients.
 //
 // A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
 // attempt was executed. The write is still executed only once, but if the cluster then stays down, the

@@ -87,7 +87,7 @@ var errorCodeRE = regexp.MustCompile(`^[a-z_]+$`)
 func parseError(resp response) *Error {
 	var body struct {
 		Error, Message string
-		Failed         []wireItem
+		Failed         []jsonItem
 	}
 	_ = json.Unmarshal(resp.body, &body) // a proxy's error page may not be JSON
 
@@ -98,7 +98,7 @@ func parseError(resp response) *Error {
 	}
 
 	for i, w := range body.Failed {
-		it := w.item()
+		it := w.decode()
 		e.Failed = append(e.Failed, FailedCheck{Key: it.Key, ETag: it.ETag})
 		if i < 3 {
 			e.Message += fmt.Sprintf(" (key %.100q)", it.Key)

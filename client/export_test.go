@@ -7,13 +7,7 @@ import (
 	"time"
 )
 
-type WireItem = wireItem
-
-var (
-	DialFirst      = dialFirst
-	ScanItems      = scanItems
-	ScanPutResults = scanPutResults
-)
+var DialFirst = dialFirst
 
 // HoldBatches makes an idle client batch every eligible call, and keeps its next batches open until
 // release is called. waiting returns the number of calls in them.
@@ -59,3 +53,6 @@ func (c *Client) EnableBatching() {
 
 // SetUnpooled replaces the transport for attempts that need a new connection.
 func (c *Client) SetUnpooled(transport http.RoundTripper) { c.unpooled = transport }
+
+// ReadsPerBatch returns how many reads the client expects to fit in a response.
+func (c *Client) ReadsPerBatch() int { return int(c.reads.format.(*readFormat).fit.Load()) }

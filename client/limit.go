@@ -33,8 +33,8 @@ func (rt *retrier) isLimited() bool {
 	return rt.client.reads != nil && r.wait == 0 && !r.retryForever && !r.isRenewal
 }
 
-// attemptInTurn sends a call that cannot be batched, once there is room for it.
-func (rt *retrier) attemptInTurn(ctx context.Context) attemptResult {
+// attemptInTurn calls attempt once the call has one of the maxUnbatched turns.
+func (rt *retrier) attemptInTurn(ctx context.Context, attempt func(context.Context) attemptResult) attemptResult {
 	b := rt.client.reads
 	if rt.req.isWrite {
 		b = rt.client.writes
@@ -53,5 +53,5 @@ func (rt *retrier) attemptInTurn(ctx context.Context) attemptResult {
 
 	release := turns.releaseWithin(unbatchedTurn)
 	defer release()
-	return rt.attemptAlone(ctx)
+	return attempt(ctx)
 }

@@ -18,7 +18,7 @@ func getMany(db *client.Client) string {
 }
 
 func putLarge(db *client.Client) string {
-	return summarize("ok", onlyErr(db.Put(context.Background(), "a", strings.Repeat("x", 3000), 0)))
+	return summarize("ok", onlyErr(db.Put(context.Background(), "a", strings.Repeat("x", 60_000), 0)))
 }
 
 func TestUnbatchableCallsShareFewConnectionsDuringStall(t *testing.T) {
@@ -49,6 +49,28 @@ func TestUnbatchableCallsShareFewConnectionsDuringStall(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Only two of these writes fit in a batch, so batching alone would not save many connections.
+func TestLargeBatchedWritesShareFewConnectionsDuringStall(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		const calls, stall = 1000, 900 * time.Millisecond
+		end := time.Now().Add(stall)
+		db, requests := batchingClient(t, 0, func(r *http.Request) (*http.Response, error) {
+			return serveAfter(r, time.Until(end))
+		})
+
+		put := writer(t.Context(), client.Put("a", strings.Repeat("x", 50_000), 0))
+		var wg sync.WaitGroup
+		wg.Go(func() { wantAll(t, callMany(db, calls, put), calls, "ok") })
+		time.Sleep(stall)
+		sent := requests.Load()
+		wg.Wait()
+
+		if sent > 64 {
+			t.Errorf("client sent %d requests during the stall, want at most 64", sent)
+		}
+	})
 }
 
 // The backlog takes longer than the timeout, so some calls have to fail.

@@ -74,22 +74,16 @@ func (c *Client) Scan(ctx context.Context, r Range) iter.Seq2[Item, error] {
 
 // readPage returns a page of keys and the query for the next page, which is empty after the last one.
 func (c *Client) readPage(ctx context.Context, query string) (items []Item, next string, err error) {
-	var p struct {
-		Items  []wireItem
-		Cursor string
-	}
 	r := request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}
-	if err := c.sendJSON(ctx, r, &p); err != nil {
+	p, err := c.fetchPage(ctx, r)
+	if err != nil {
 		return nil, "", err
-	}
-	if p.Items == nil {
-		return nil, "", unexpectedResponse("no items")
 	}
 
 	received := time.Now()
-	items = make([]Item, len(p.Items))
-	for i, w := range p.Items {
-		items[i] = w.expiringItem(received)
+	items = make([]Item, len(p.items))
+	for i, it := range p.items {
+		items[i] = it.expiringItem(received)
 	}
 
 	if p.Cursor != "" {

@@ -144,7 +144,7 @@ func (l *lease) tryAcquire(ctx, graceCtx context.Context, readTimeout, timeout t
 		}
 
 		deadline = start.Add(timeout)
-		overdue := !it.Expires.IsZero() && time.Until(it.Expires) <= 0
+		overdue := !it.Expires.IsZero() && time.Until(it.Expires) <= time.Millisecond // the least that nodes report
 		switch {
 		case queued && time.Now().Before(yieldUntil): // the lock is being handed over
 			sleep(ctx, min(backoff, time.Until(yieldUntil)))

@@ -7,6 +7,9 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"strings"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 )
 
 // This file contains scenarios, which TestScenarios runs.
@@ -26,7 +29,12 @@ func (f *fixture) overdueProxy() string {
 		}
 		resp.Header.Del("Content-Length")
 		defer resp.Body.Close()
-		resp.Body = io.NopCloser(strings.NewReader(`{"items":[{"key":"a","found":true,"value":"dead","etag":"\"1\"","ttl":"0.0s"}]}`))
+		body := `{"items":[{"key":"a","found":true,"value":"dead","etag":"\"1\"","ttl":"0.0s"}]}`
+		if resp.Header.Get("Content-Type") == kvbinary.MediaType {
+			overdue := kvbinary.Item[string]{Key: "a", Value: "dead", ETag: 1, TTL: time.Millisecond}
+			body = string(kvbinary.AppendItem((&kvbinary.Header{Items: 1}).Append(nil), overdue))
+		}
+		resp.Body = io.NopCloser(strings.NewReader(body))
 		return nil
 	}
 

@@ -2,7 +2,6 @@ package client_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/node"
 	"github.com/google/go-cmp/cmp"
 )
@@ -33,17 +33,22 @@ func batchingClient(t *testing.T, timeout time.Duration, f roundTripFunc) (*clie
 
 // serveAfter executes a get of key "a", a put or a batch of them after a delay and a round trip.
 func serveAfter(r *http.Request, delay time.Duration) (*http.Response, error) {
-	body := `{"items":[{"key":"a","value":"ok","etag":"7"}]}`
-	if r.URL.Query().Has("raw") {
-		body = "ok"
-	}
-	if r.URL.Path == "/kv/batch" {
-		var batch struct{ Writes []struct{} }
+	body, mediaType := []byte("ok"), "application/octet-stream"
+	switch r.URL.Path {
+	case "/kv/get":
+		body, mediaType = (&kvbinary.Header{Items: 1}).Append(nil), kvbinary.MediaType
+		body = kvbinary.AppendItem(body, kvbinary.Item[string]{Key: "a", Value: "ok", ETag: 7})
+	case "/kv/batch":
 		text, _ := io.ReadAll(r.Body)
-		_ = json.Unmarshal(text, &batch)
-		body = `{"results":[` + strings.Join(slices.Repeat([]string{`{"status":200}`}, len(batch.Writes)), ",") + `]}`
+		writes, _ := kvbinary.ParseWrites(text, 1000, 1000)
+		body = kvbinary.AppendResults(nil, slices.Repeat([]kvbinary.Result{{Status: http.StatusOK}}, len(writes)))
 	}
-	return respondAfter(r, max(delay, 0)+roundTripTime, body)
+
+	resp, err := respondAfter(r, max(delay, 0)+roundTripTime, string(body))
+	if err == nil {
+		resp.Header.Set("Content-Type", mediaType)
+	}
+	return resp, err
 }
 
 // rejectAfter responds after a delay, as a server without a leader does.

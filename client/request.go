@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"net/http"
 	"time"
+
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 )
 
 // Timeouts and retry limits. See docs/internals/clients.md for the rationale.
@@ -40,7 +42,8 @@ const (
 type request struct {
 	method         string // defaults to GET
 	path           string // includes the query string
-	body           string // JSON if the method is POST
+	body           string // JSON if the method is POST, unless isBinary is set
+	isBinary       bool
 	isWrite        bool
 	isNoop         bool    // a write that changes nothing, so its outcome is never in doubt
 	isRenewal      bool    // must never wait for other calls
@@ -49,6 +52,13 @@ type request struct {
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
 
 	failsIfTableFull bool // don't wait for room in the deduplication table
+
+	// A write's conditions and changes. A transaction's body is only encoded if it is sent alone.
+	ops   []kvbinary.Op[string]
+	isTxn bool
+
+	wantsPage bool                        // ask for a page in the binary form
+	onItem    func(kvbinary.Item[string]) // if set, receives that page's items instead of response.page
 
 	// Timeout settings. Defaults are applied by withTimeouts.
 	wait             time.Duration // how long a long poll may block on the server
@@ -62,13 +72,10 @@ type request struct {
 
 	// Used for batching.
 	batcher       *batcher // if nil, the request is always sent alone
-	op            Op       // a plain PUT or DELETE, or just the key for a Get
+	op            Op       // only holds the key of a read
 	batchKey      string   // the idempotency key for use in a batch, if the write has none of its own
 	precedesWrite bool     // the caller of this read usually writes next
 }
-
-// size returns roughly how many bytes the request adds to a batch, before encoding.
-func (r *request) size() int { return len(r.path) + len(r.body) }
 
 // attemptResult is the result of one attempt at a call, whether alone or in a batch.
 type attemptResult struct {
@@ -83,9 +90,9 @@ type response struct {
 	delivery
 	status int // 0 if no complete response was received
 	header http.Header
-	etag   string
+	etag   uint64
 	body   []byte
-	items  []wireItem // set instead of body for a batched read, which is already decoded
+	page   *page // set instead of body if the response was a page in the binary form
 }
 
 // fromDengine reports whether the response to a write came from a node or balancer, as opposed to
@@ -184,7 +191,7 @@ func (rt *retrier) attempt(ctx context.Context) attemptResult {
 	switch r := &rt.req; {
 	case !canBatch(ctx, r):
 		if rt.isLimited() {
-			return rt.attemptInTurn(ctx)
+			return rt.attemptInTurn(ctx, rt.attemptAlone)
 		}
 	case rt.lastErr != nil || rt.client.rotation.failing():
 		return rt.probeOrWait(ctx)
@@ -195,6 +202,9 @@ func (rt *retrier) attempt(ctx context.Context) attemptResult {
 }
 
 func (rt *retrier) attemptAlone(ctx context.Context) attemptResult {
+	if rt.req.isTxn && rt.req.body == "" {
+		rt.req.body = encodeTxn(rt.req.ops)
+	}
 	resp, err := rt.client.attempt(ctx, rt.client.urls[rt.server], rt.req)
 	return attemptResult{resp: resp, err: err}
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 )
 
 const (
@@ -167,8 +169,13 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 		req.Body = io.NopCloser(progressReader{req.Body, progress})
 	}
 
-	if r.method == http.MethodPost {
+	if r.isBinary {
+		req.Header.Set("Content-Type", kvbinary.MediaType)
+	} else if r.method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/json")
+	}
+	if r.wantsPage {
+		req.Header.Set("Accept", kvbinary.MediaType)
 	}
 	if r.idempotencyKey != "" {
 		req.Header.Set("Idempotency-Key", r.idempotencyKey)
@@ -186,12 +193,31 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	}
 	defer resp.Body.Close()
 
-	var body bytes.Buffer
-	body.Grow(int(min(resp.ContentLength, maxReservedBody)) + bytes.MinRead)
-	if _, err := body.ReadFrom(progressReader{resp.Body, progress}); err != nil {
+	result := response{status: resp.StatusCode, header: resp.Header, etag: parseETag(resp.Header.Get("Etag"))}
+	source := progressReader{resp.Body, progress}
+	isBinary := strings.HasPrefix(resp.Header.Get("Content-Type"), kvbinary.MediaType)
+	if r.wantsPage && isBinary && resp.StatusCode == http.StatusOK {
+		result.page, err = readBinaryPage(source, r.onItem)
+	} else {
+		var body bytes.Buffer
+		body.Grow(int(min(resp.ContentLength, maxReservedBody)) + bytes.MinRead)
+		_, err = body.ReadFrom(source)
+		result.body = body.Bytes()
+	}
+	if err != nil {
 		return response{}, err
 	}
-	return response{status: resp.StatusCode, header: resp.Header, etag: resp.Header.Get("Etag"), body: body.Bytes()}, nil
+	return result, nil
+}
+
+// readBinaryPage decodes a page. Its items go to onItem instead, unless that is nil.
+func readBinaryPage(r io.Reader, onItem func(kvbinary.Item[string])) (p *page, err error) {
+	p = new(page)
+	if onItem == nil {
+		onItem = func(it kvbinary.Item[string]) { p.items = append(p.items, pageItem(it)) }
+	}
+	p.Header, err = kvbinary.ReadPage(r, onItem)
+	return p, err
 }
 
 // progressReader is an io.Reader that calls progress before each read.

@@ -6,7 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"strconv"
 	"strings"
+
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 )
 
 // DoJSON is like [Client.Do], but takes the transaction and returns the response in the JSON format
@@ -60,4 +63,51 @@ func keysWrittenByJSON(txn []byte) []keySpan {
 		}
 	}
 	return keys
+}
+
+// encodeTxn returns the body of POST /kv/txn. It avoids encoding/json, which would account for a tenth
+// of a write's CPU time.
+func encodeTxn(ops []kvbinary.Op[string]) string {
+	size := len(`{"if":[],"then":[]}`)
+	for _, op := range ops {
+		size += base64.StdEncoding.EncodedLen(len(op.Key)+len(op.Value)) + 64
+	}
+
+	appendList := func(b []byte, conditions bool) []byte {
+		separator := ""
+		for _, op := range ops {
+			if (op.Kind == kvbinary.If) == conditions {
+				b = appendJSONOp(append(b, separator...), op)
+				separator = ","
+			}
+		}
+		return b
+	}
+	b := appendList(append(make([]byte, 0, size), `{"if":[`...), true)
+	b = appendList(append(b, `],"then":[`...), false)
+	return string(append(b, "]}"...))
+}
+
+func appendJSONOp(b []byte, op kvbinary.Op[string]) []byte {
+	b = appendBase64Field(append(b, '{'), opNames[op.Kind], op.Key)
+	switch {
+	case op.Kind == kvbinary.If && op.ETag == 0:
+		b = append(b, `,"exists":false`...)
+	case op.Kind == kvbinary.If:
+		b = append(b, `,"etag":"`+strconv.FormatUint(op.ETag, 10)+`"`...)
+	case op.Kind == kvbinary.Put:
+		b = appendBase64Field(append(b, ','), "value", op.Value)
+	case op.Kind == kvbinary.Add:
+		b = strconv.AppendInt(append(b, `,"by":`...), op.By, 10)
+	}
+
+	if op.TTL != 0 {
+		b = append(b, `,"ttl":"`+op.TTL.String()+`"`...)
+	}
+	return append(b, '}')
+}
+
+func appendBase64Field(b []byte, name, value string) []byte {
+	b = append(b, `"`+name+`_base64":"`...)
+	return append(base64.StdEncoding.AppendEncode(b, []byte(value)), '"')
 }

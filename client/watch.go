@@ -100,17 +100,16 @@ func (w *watcher) fetchUpdates(ctx context.Context) (map[string]Item, error) {
 			r.path += "&wait=" + pollWait.String()
 		}
 
-		var p page
-		if err := w.client.sendJSON(ctx, r, &p); err != nil {
+		p, err := w.client.fetchPage(ctx, r)
+		if err != nil {
 			return nil, err
 		}
 		if p.Since == "" {
 			return nil, unexpectedResponse("no position")
 		}
 
-		for _, wire := range p.Items {
-			it := wire.item()
-			updates[it.Key] = it
+		for _, it := range p.items {
+			updates[it.Key] = it.item()
 		}
 		w.since = p.Since
 		if !p.More {

@@ -9,32 +9,36 @@ import (
 	"net/http"
 	"net/url"
 	"path"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 )
 
 // Op is a condition or a write in a transaction. See [Client.Do].
 type Op struct {
-	name        string // JSON field that holds the key: "key" for a condition, otherwise the type of write
-	key         string
-	value       string // only for puts
-	ttl         time.Duration
-	extraFields string // any other JSON fields, with a leading comma
-	deletesAll  bool   // allows an empty prefix
+	name       string // JSON field that holds the key: "key" for a condition, otherwise the type of write
+	key        string
+	value      string // only for puts
+	ttl        time.Duration
+	etag       uint64 // only for conditions
+	by         int64  // only for adds
+	deletesAll bool   // allows an empty prefix
 }
 
-// encode returns op as a JSON object for POST /kv/txn. It avoids encoding/json, which would account
-// for a tenth of a write's CPU time.
-func (op Op) encode() string {
-	fields := op.extraFields
-	if op.name == "put" {
-		fields = `,"value_base64":"` + toBase64(op.value) + `"`
+// opNames maps each kind of operation to Op.name.
+var opNames = []string{
+	kvbinary.If: "key", kvbinary.Put: "put", kvbinary.Delete: "delete", kvbinary.Add: "add", kvbinary.Touch: "touch",
+	kvbinary.DeletePrefix: "delete_prefix", kvbinary.DeleteAll: "delete_prefix",
+}
+
+func (op Op) binary() kvbinary.Op[string] {
+	kind := kvbinary.Kind(slices.Index(opNames, op.name))
+	if op.deletesAll {
+		kind = kvbinary.DeleteAll
 	}
-	if op.ttl != 0 {
-		fields += `,"ttl":"` + op.ttl.String() + `"`
-	}
-	return `{"` + op.name + `_base64":"` + toBase64(op.key) + `"` + fields + `}`
+	return kvbinary.Op[string]{Kind: kind, Key: op.key, Value: op.value, ETag: op.etag, By: op.by, TTL: op.ttl}
 }
 
 func toBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
@@ -50,12 +54,7 @@ type Result struct {
 // If returns a condition that the key has the given ETag. It requires read permission on the key. An
 // ETag of 0 is equivalent to [IfAbsent], so the item returned by [Client.Get] makes a valid condition
 // even after [ErrNotFound].
-func If(key string, etag uint64) Op {
-	if etag == 0 {
-		return Op{name: "key", key: key, extraFields: `,"exists":false`}
-	}
-	return Op{name: "key", key: key, extraFields: `,"etag":"` + strconv.FormatUint(etag, 10) + `"`}
-}
+func If(key string, etag uint64) Op { return Op{name: "key", key: key, etag: etag} }
 
 // IfAbsent returns a condition that the key does not exist. It requires read permission on the key.
 func IfAbsent(key string) Op { return If(key, 0) }
@@ -83,7 +82,7 @@ func Add(key string, n int64) Op { return AddWithTTL(key, n, 0) }
 // AddWithTTL is like [Add], but if it creates the key, the key expires after ttl, which must be at
 // least a second, or never if ttl is 0. An existing key keeps its TTL or stays permanent.
 func AddWithTTL(key string, n int64, ttl time.Duration) Op {
-	return Op{name: "add", key: key, ttl: ttl, extraFields: `,"by":` + strconv.FormatInt(n, 10)}
+	return Op{name: "add", key: key, ttl: ttl, by: n}
 }
 
 // Put stores a value and returns its ETag. The key expires after ttl, which must be at least a second,
@@ -195,7 +194,6 @@ func (op Op) isPlain() bool {
 // writePlain sends op as a PUT or DELETE, which is cheaper than a transaction for both client and
 // server.
 func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, error) {
-	r.op = op
 	r.method = strings.ToUpper(op.name)
 	r.path = "/kv/" + op.key
 	// Always send a body. Otherwise net/http, here or in a proxy, may silently resend the write.
@@ -211,7 +209,7 @@ func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, er
 	if resp.header.Get("Dengine-Index") == "" {
 		return nil, r.unknownOutcome(unexpectedResponse("no Dengine-Index header"))
 	}
-	return []Result{{Key: op.key, ETag: parseETag(resp.etag)}}, nil
+	return []Result{{Key: op.key, ETag: resp.etag}}, nil
 }
 
 // txnResponse is the JSON response to a successful POST /kv/txn.
@@ -226,25 +224,22 @@ type txnResponse struct {
 // transact executes ops as a transaction, using r's idempotency key and timeouts.
 func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, error) {
 	r.isWrite = true
+	r.ops = make([]kvbinary.Op[string], len(ops))
+	for i, op := range ops {
+		r.ops[i] = op.binary()
+	}
 	if len(ops) == 1 && ops[0].isPlain() {
 		return c.writePlain(ctx, r, ops[0])
 	}
 
-	var conditions, writes []string
 	var keys []string // one per write
 	for _, op := range ops {
-		if op.name == "key" {
-			conditions = append(conditions, op.encode())
-		} else {
-			writes = append(writes, op.encode())
+		if op.name != "key" {
 			keys = append(keys, op.key)
 		}
 	}
 
-	r.method = http.MethodPost
-	r.path = "/kv/txn"
-	r.body = `{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`
-
+	r.method, r.path, r.isTxn = http.MethodPost, "/kv/txn", true
 	resp, err := c.send(ctx, r)
 	if err != nil {
 		return nil, err

@@ -255,6 +255,7 @@ paths:
     post:
       operationId: getKeys
       summary: Read several keys from one consistent state
+      description: There is also a binary form, `application/vnd.dengine.kv`, which docs/reference/api.md specifies.
       parameters:
         - $ref: "#/components/parameters/Partial"
         - $ref: "#/components/parameters/Consistency"
@@ -324,7 +325,9 @@ paths:
     post:
       operationId: runBatch
       summary: Execute independent writes
-      description: The writes run in no particular order, and each succeeds or fails by itself. The body is limited to 1 MiB.
+      description: |
+        The writes run in no particular order, and each succeeds or fails by itself. The body is limited to 1 MiB.
+        There is also a binary form, `application/vnd.dengine.kv`, which docs/reference/api.md specifies.
       parameters:
         - $ref: "#/components/parameters/FailFast"
       requestBody:

@@ -160,8 +160,8 @@ func TestPackagesHaveNoForbiddenDependencies(t *testing.T) {
 }
 
 // violations returns the dependencies of p that break the rule. Packages under the rule's directory
-// may always depend on each other, and on protocol, dial, filelock and the files in deploy/proxies.
-// Standard library packages only count if they are imported directly.
+// may always depend on each other, and on protocol, kvbinary, dial, filelock and the files in
+// deploy/proxies. Standard library packages only count if they are imported directly.
 func (r importRule) violations(p pkg) []string {
 	var out []string
 	for _, forbidden := range r.forbidden {
@@ -172,6 +172,7 @@ func (r importRule) violations(p pkg) []string {
 		for _, d := range deps {
 			sameTree := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
 			isCommon := d == module+"internal/protocol" ||
+				d == module+"internal/protocol/kvbinary" ||
 				d == module+"internal/network/dial" ||
 				d == module+"internal/files/filelock" ||
 				d == module+"deploy/proxies"

@@ -41,6 +41,7 @@ func TestPlanFollowsFromRequest(t *testing.T) {
 		{"GET /kv?prefix=a", nodes, bodyShape{}, "read"},
 		{"POST /kv/get", nodes, bodyShape{size: maxKeyReadBody}, "read key"},
 		{"POST /kv/get", nodes, bodyShape{size: maxKeyReadBody + 1}, "read"},
+		{"POST /kv/get?partial&consistency=eventual", nodes, bodyShape{size: 10}, "read"},
 		{"POST /kv/get", nodes, bodyShape{isStreamed: true}, "read streamed long"},
 		{"PUT /kv/a", nodes, bodyShape{size: httpmsg.MaxSmallRequest}, "write number small"},
 		{"PUT /kv/a", nodes, bodyShape{size: httpmsg.MaxSmallRequest + 1}, "write number"},

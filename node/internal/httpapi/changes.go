@@ -1,8 +1,6 @@
 package httpapi
 
 import (
-	"fmt"
-
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
@@ -42,7 +40,8 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		}
 
 		var changes engine.Changes
-		size := a.readFittingPage(scan, func(scan engine.Range) *engine.Page {
+		format := pageFormat{isBinary: r.wantsBinaryPage(), includeFound: true, keysOnly: scan.KeysOnly}
+		size := a.readFittingPage(scan, format, func(scan engine.Range) *engine.Page {
 			changes, err = state.Changes(scan, since)
 			return &changes.Page
 		})
@@ -50,10 +49,9 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 			return a.Fail(err, false), kv.Check{}, false
 		}
 
-		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
+		format.since, format.more = changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		unchanged := len(changes.Items) == 0 && !since.IsPartial()
-		format := pageFormat{includeFound: true, keysOnly: scan.KeysOnly, fields: fields}
 		return a.pageResponse(x, &changes.Page, size, format), seen, unchanged
 	})
 }

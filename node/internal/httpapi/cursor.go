@@ -32,10 +32,10 @@ const (
 // cursorEncoding converts a cursor's binary form to text.
 var cursorEncoding = base64.RawURLEncoding.Strict()
 
-// cursorField returns the "cursor" field to pass to appendPage, or nil if this is the last page.
-func cursorField(page *engine.Page, scan engine.Range) []byte {
+// nextCursor returns the cursor for the page after this one, or "" if there is none.
+func nextCursor(page *engine.Page, scan engine.Range) string {
 	if page.Next == nil {
-		return nil
+		return ""
 	}
 
 	c := cursor{index: page.Index, rest: scan}
@@ -44,7 +44,7 @@ func cursorField(page *engine.Page, scan engine.Range) []byte {
 	} else {
 		c.rest.Start = page.Next
 	}
-	return append(c.append([]byte(`,"cursor":"`)), '"')
+	return string(c.append(nil))
 }
 
 func (c *cursor) hasOptions() bool { return len(c.rest.End) > 0 || c.rest.Reverse || c.rest.KeysOnly }

@@ -53,20 +53,21 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 		return a.serveChanges(x, r, scan.Range, opts)
 	}
 
+	isBinary := r.wantsBinaryPage()
 	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
 		seen, index := state.Summarize(scan.Range)
 		resp := Response{Status: http.StatusOK, Index: index, listETag: a.listETag(seen.Summary)}
-		build := func() Response { return a.listResponse(x, state, scan.Range) }
+		build := func() Response { return a.listResponse(x, state, scan.Range, isBinary) }
 		switch {
 		case bytes.Contains(r.fields[fieldIfNoneMatch], []byte(resp.listETag)):
-			resp.Status = http.StatusNotModified
+			resp.Status, resp.variesByAccept = http.StatusNotModified, true
 		case scan.count:
 			resp.mediaType = jsonType
 			resp.Body = fmt.Appendf(nil, `{"count":%d}`+"\n", seen.Summary.Count)
 		case r.query.value(protocol.ArgWait) == nil:
 			resp = build()
 		default:
-			shared, release := a.lists.acquire(scan.Range)
+			shared, release := a.lists.acquire(scan.Range, isBinary)
 			x.Defer(release)
 			resp = shared.get(resp.listETag, getConnState(x).poll.start, build)
 		}
@@ -80,14 +81,16 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 }
 
 // listResponse returns the first page of keys in scan.
-func (a *API) listResponse(x *httpserver.Exchange, state engine.Reader, scan engine.Range) Response {
+func (a *API) listResponse(x *httpserver.Exchange, state engine.Reader, scan engine.Range, isBinary bool) Response {
 	var page engine.Page
-	size := a.readFittingPage(scan, func(scan engine.Range) *engine.Page {
+	format := pageFormat{isBinary: isBinary, keysOnly: scan.KeysOnly}
+	size := a.readFittingPage(scan, format, func(scan engine.Range) *engine.Page {
 		page = state.Scan(scan)
 		return &page
 	})
 
-	resp := a.pageResponse(x, &page, size, pageFormat{keysOnly: scan.KeysOnly, fields: cursorField(&page, scan)})
+	format.cursor = nextCursor(&page, scan)
+	resp := a.pageResponse(x, &page, size, format)
 	if resp.Status == http.StatusOK {
 		resp.listETag = a.listETag(page.Summary)
 	}

@@ -221,6 +221,7 @@ type listQuery struct {
 	prefix, start, end string
 	limit              int
 	reverse, keysOnly  bool
+	isBinary           bool
 }
 
 type sharedList struct {
@@ -233,8 +234,8 @@ type sharedList struct {
 
 // acquire returns the shared list for r, creating it if necessary. The caller must call release
 // when the read completes.
-func (s *sharedLists) acquire(r engine.Range) (l *sharedList, release func()) {
-	q := listQuery{string(r.Prefix), string(r.Start), string(r.End), r.Limit, r.Reverse, r.KeysOnly}
+func (s *sharedLists) acquire(r engine.Range, isBinary bool) (l *sharedList, release func()) {
+	q := listQuery{string(r.Prefix), string(r.Start), string(r.End), r.Limit, r.Reverse, r.KeysOnly, isBinary}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

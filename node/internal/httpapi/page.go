@@ -5,13 +5,15 @@ import (
 	"strconv"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
-// pageResponse builds the response for a multi-key read. size comes from measurePage.
+// pageResponse builds the response for a multi-key read. size comes from format.measure.
 func (a *API) pageResponse(x *httpserver.Exchange, page *engine.Page, size int, format pageFormat) Response {
-	size += len(format.fields)
+	size += len(format.cursor) + len(format.since) + maxPageFieldBytes
 	reserve := x.Reserve
 	if len(page.Items) == 1 {
 		reserve = func(size int) bool { return a.reserveValue(x, size) }
@@ -20,8 +22,21 @@ func (a *API) pageResponse(x *httpserver.Exchange, page *engine.Page, size int, 
 		return a.Fail(errNoMemory, false)
 	}
 
-	body := appendPage(make([]byte, 0, size), page, format)
-	return Response{Status: http.StatusOK, Index: page.Index, mediaType: jsonType, Body: body}
+	resp := Response{Status: http.StatusOK, Index: page.Index, variesByAccept: true}
+	if format.isBinary {
+		resp.mediaType, resp.Body = kvbinary.MediaType, appendBinaryPage(make([]byte, 0, size), page, format)
+	} else {
+		resp.mediaType, resp.Body = jsonType, appendJSONPage(make([]byte, 0, size), page, format)
+	}
+	return resp
+}
+
+// maxPageFieldBytes covers a page's fields in either form, except for the text of its cursor or position.
+const maxPageFieldBytes = len(`,"cursor":"","since":"","more":false`)
+
+// wantsBinaryPage reports whether the client asks for the items in the binary form.
+func (r *request) wantsBinaryPage() bool {
+	return prefers(r.fields[fieldAccept], kvbinary.MediaType) || (r.endpoint == protocol.EndpointGetMany && r.isBinary())
 }
 
 // reserveValue reserves memory for a response that holds a single value. A value that was stored
@@ -31,23 +46,23 @@ func (a *API) reserveValue(x *httpserver.Exchange, size int) bool {
 	return x.Reserve(min(size, a.limits.MemoryBytes/2))
 }
 
-// readFittingPage calls read for a page of scan, and again with a lower limit if its JSON would be
+// readFittingPage calls read for a page of scan, and again with a lower limit if its response would be
 // larger than a request may be. Escaping can expand values sixfold, and a node with little memory
-// could never send such a page. It returns the size of the last page, as measurePage does.
-func (a *API) readFittingPage(scan engine.Range, read func(engine.Range) *engine.Page) (size int) {
+// could never send such a page. It returns the size of the last page, as format.measure does.
+func (a *API) readFittingPage(scan engine.Range, format pageFormat, read func(engine.Range) *engine.Page) (size int) {
 	for {
 		page := read(scan)
-		size, scan.Limit = measurePage(page, a.limits.BodyBytes)
+		size, scan.Limit = format.measure(page, a.limits.BodyBytes)
 		if scan.Limit == len(page.Items) {
 			return size
 		}
 	}
 }
 
-// measurePage returns how many of a page's items fit in limit bytes, counting the first one even if
-// it does not. If all of them fit, size is an upper bound on appendPage's output, excluding any extra
-// fields. Otherwise, it is above the limit.
-func measurePage(page *engine.Page, limit int) (size, fitting int) {
+// measure returns how many of a page's items fit in limit bytes, counting the first one even if
+// it does not. If all of them fit, size is an upper bound on the page's, excluding the fields after
+// its items. Otherwise, it is above the limit.
+func (f *pageFormat) measure(page *engine.Page, limit int) (size, fitting int) {
 	// Worst-case size of an item, not counting its key and value.
 	const overhead = len(`{,"found":false,,"etag":"\"18446744073709551615\"",` +
 		`"writes":18446744073709551615,"ttl":"31536000.0s"},`)
@@ -55,8 +70,13 @@ func measurePage(page *engine.Page, limit int) (size, fitting int) {
 	size = len(`{"items":[]}` + "\n")
 	var key []byte
 	for i := range page.Items {
-		key = append(key[:0], page.Items[i].Key...)
-		size += kvjson.FieldLen("key", key) + kvjson.FieldLen("value", page.Items[i].Value) + overhead
+		item := &page.Items[i]
+		if f.isBinary {
+			size += len(item.Key) + len(item.Value) + kvbinary.ItemOverhead
+		} else {
+			key = append(key[:0], item.Key...)
+			size += kvjson.FieldLen("key", key) + kvjson.FieldLen("value", item.Value) + overhead
+		}
 		if size > limit && i > 0 {
 			return size, i
 		}
@@ -64,15 +84,36 @@ func measurePage(page *engine.Page, limit int) (size, fitting int) {
 	return size, len(page.Items)
 }
 
-// A pageFormat lists the optional parts of a page.
+// A pageFormat holds a page's form and its optional parts.
 type pageFormat struct {
-	includeFound bool   // give every item a "found" field
-	keysOnly     bool   // omit the values
-	fields       []byte // extra JSON fields to insert after the items, each with a leading comma
+	isBinary     bool
+	includeFound bool // give every item a "found" field
+	keysOnly     bool // omit the values
+
+	cursor, since string // neither needs escaping
+	more          bool   // only sent with since
+	fit           int    // see kvbinary.Header
 }
 
-// appendPage appends page to b as {"items":[…]}.
-func appendPage(b []byte, page *engine.Page, format pageFormat) []byte {
+func appendBinaryPage(b []byte, page *engine.Page, format pageFormat) []byte {
+	header := kvbinary.Header{Items: len(page.Items), Cursor: format.cursor, Since: format.since, More: format.more, Fit: format.fit}
+	b = header.Append(b)
+	for i := range page.Items {
+		item := &page.Items[i]
+		encoded := kvbinary.Item[[]byte]{Key: item.Key, TTL: item.TTL, Queued: item.Queued}
+		if item.Found {
+			encoded.ETag, encoded.Writes = uint64(item.ETag), item.Writes
+		}
+		if item.Found && !format.keysOnly {
+			encoded.Value = item.Value
+		}
+		b = kvbinary.AppendItem(b, encoded)
+	}
+	return b
+}
+
+// appendJSONPage appends page to b as {"items":[…]}.
+func appendJSONPage(b []byte, page *engine.Page, format pageFormat) []byte {
 	b = append(b, `{"items":[`...)
 	var text []byte
 	for i := range page.Items {
@@ -107,7 +148,13 @@ func appendPage(b []byte, page *engine.Page, format pageFormat) []byte {
 	}
 
 	b = append(b, ']')
-	b = append(b, format.fields...)
+	if format.cursor != "" {
+		b = appendNextField(b, argCursor, []byte(format.cursor))
+	}
+	if format.since != "" {
+		b = appendNextField(b, argSince, []byte(format.since))
+		b = strconv.AppendBool(append(b, `,"more":`...), format.more)
+	}
 	return append(b, "}\n"...)
 }
 

@@ -16,6 +16,9 @@ import (
 	"github.com/dengine/dengine/node/internal/validate"
 )
 
+// maxTxnElements limits what is decoded before txn.Check applies the exact limits.
+const maxTxnElements = 2 * kv.MaxTxnKeys
+
 // decodeTxn parses the body of POST /kv/txn and checks the client's permissions.
 func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 	if err := r.requireJSON("POST /kv/txn takes application/json"); err != nil {
@@ -38,7 +41,7 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 // decodeTxnField adds the elements of "if" or "then" to t.
 func (r *request) decodeTxnField(o *kvjson.Object, name string, t *kv.Txn) error {
 	return o.Elements(name, func() (err error) {
-		if len(t.Checks)+len(t.Changes) > 2*kv.MaxTxnKeys {
+		if len(t.Checks)+len(t.Changes) > maxTxnElements {
 			return fmt.Errorf("%s: %w: at most %d elements", name, engine.ErrTooLarge, kv.MaxTxnKeys)
 		}
 		if name == "if" {
@@ -78,7 +81,7 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		if name != "etag" {
 			keys++
 			c.Range.Key = string(text)
-			return validate.Key(text)
+			return nil
 		}
 
 		conditions++
@@ -96,8 +99,18 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		return errMalformedCheck
 	}
 
+	return r.addCheck(t, c)
+}
+
+// addCheck adds a condition on a key to t, if it is valid and permitted.
+func (r *request) addCheck(t *kv.Txn, c kv.Check) error {
+	key := []byte(c.Range.Key)
+	if err := validate.Key(key); err != nil {
+		return err
+	}
+
 	t.Checks = append(t.Checks, c)
-	return r.token.Check(access.Read, []byte(c.Range.Key))
+	return r.token.Check(access.Read, key)
 }
 
 // A changeSchema describes one kind of element in a transaction's "then" list.
@@ -168,6 +181,11 @@ func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	}
 
 	c.Kind = schemas[0].kind
+	return r.addChange(t, c)
+}
+
+// addChange adds a change to t, if it is permitted.
+func (r *request) addChange(t *kv.Txn, c kv.Change) error {
 	t.Changes = append(t.Changes, c)
 	if c.Kind == kv.ChangeTouch { // touching a missing key fails the transaction
 		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.ExistingKey(kv.AnyRev)})

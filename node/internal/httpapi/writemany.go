@@ -14,6 +14,7 @@ import (
 
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
@@ -80,7 +81,7 @@ func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
 		a.forwardItems(batchContext(x, r), x, items)
 	}
 
-	resp := a.batchResponse(items, id.Sequence)
+	resp := a.batchResponse(items, id.Sequence, r.isBinary())
 	resp.operations = len(items)
 	return resp
 }
@@ -219,31 +220,38 @@ func isSpecificToWrite(err error) bool {
 		errors.Is(err, consensus.ErrHeld) || errors.Is(err, consensus.ErrKeyShareExceeded)
 }
 
-// batchResponse returns the response to an executed batch, with one result per line.
-func (a *API) batchResponse(items []*batchItem, sequence uint64) Response {
+// batchResponse returns the response to an executed batch. In JSON, it has one result per line.
+func (a *API) batchResponse(items []*batchItem, sequence uint64, isBinary bool) Response {
 	if err := batchError(items); err != nil {
 		return a.Fail(err, true)
 	}
 
 	resp := a.okResponse(make([]byte, 0, (len(items)+1)*putResultBytes))
 	resp.Sequence = sequence
-	resp.Body = append(resp.Body, "{\"results\":[\n"...)
-	for i, item := range items {
-		var result Response
+	resultOf := func(item *batchItem) (result Response) {
 		if item.invalid != nil {
 			result = a.Reject(item.invalid)
 		} else {
 			result = a.writeResponse(0, item.write.Txn, &item.Result, item.Err)
 		}
-		if result.Status != http.StatusOK {
-			resp.partlyFailed = true
-		}
+		resp.partlyFailed = resp.partlyFailed || result.Status != http.StatusOK
 		resp.Index = max(resp.Index, result.Index)
+		return result
+	}
 
-		if i > 0 {
-			resp.Body = append(resp.Body, ",\n"...)
+	if isBinary {
+		results := make([]kvbinary.Result, len(items))
+		for i, item := range items {
+			results[i] = binaryResult(new(resultOf(item)))
 		}
-		resp.Body = appendResult(resp.Body, &result)
+		resp.mediaType, resp.Body = kvbinary.MediaType, kvbinary.AppendResults(resp.Body, results)
+		return resp
+	}
+
+	separator := "{\"results\":[\n"
+	for _, item := range items {
+		resp.Body = appendResult(append(resp.Body, separator...), new(resultOf(item)))
+		separator = ",\n"
 	}
 	resp.Body = append(resp.Body, "\n]}\n"...)
 	return resp
@@ -280,7 +288,10 @@ func appendResult(b []byte, resp *Response) []byte {
 // decodeBatch parses the body of POST /kv/batch and checks each write's permissions. A bad write is
 // marked invalid; an error means that the request as a whole is unusable.
 func (r *request) decodeBatch(body []byte) ([]*batchItem, error) {
-	if err := r.requireJSON("POST /kv/batch takes application/json"); err != nil {
+	decode := r.decodeJSONBatch
+	if r.isBinary() {
+		decode = r.decodeBinaryBatch
+	} else if err := r.requireJSON("POST /kv/batch takes application/json or " + kvbinary.MediaType); err != nil {
 		return nil, err
 	}
 	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
@@ -291,28 +302,35 @@ func (r *request) decodeBatch(body []byte) ([]*batchItem, error) {
 			engine.ErrTooLarge, len(body), maxBatchBytes)
 	}
 
-	var items []*batchItem
-	scope, unverified := r.idempotencyScope()
-	err := kvjson.EachField(body, []string{"writes"}, func(o *kvjson.Object, name string) error {
-		return o.Elements(name, func() (err error) {
-			if len(items) == maxBatchWrites {
-				return fmt.Errorf("writes: %w: at most %d elements; split the batch",
-					engine.ErrTooLarge, maxBatchWrites)
-			}
-			item := new(batchItem)
-			item.write.DedupID = engine.DedupID{Scope: scope, Unverified: unverified}
-			items = append(items, item)
-			item.invalid, err = o.Try(name, func() error { return r.decodeBatchWrite(o, &item.write) })
-			return err
-		})
-	})
+	items, err := decode(body)
 	if err != nil {
 		return nil, err
 	}
 	if len(items) == 0 {
 		return nil, badInput("writes", "it is missing or empty")
 	}
+
+	scope, unverified := r.idempotencyScope()
+	for _, item := range items {
+		item.write.DedupID.Scope, item.write.DedupID.Unverified = scope, unverified
+	}
 	return items, nil
+}
+
+func (r *request) decodeJSONBatch(body []byte) (items []*batchItem, err error) {
+	err = kvjson.EachField(body, []string{"writes"}, func(o *kvjson.Object, name string) error {
+		return o.Elements(name, func() (err error) {
+			if len(items) == maxBatchWrites {
+				return fmt.Errorf("writes: %w: at most %d elements; split the batch",
+					engine.ErrTooLarge, maxBatchWrites)
+			}
+			item := new(batchItem)
+			items = append(items, item)
+			item.invalid, err = o.Try(name, func() error { return r.decodeBatchWrite(o, &item.write) })
+			return err
+		})
+	})
+	return items, err
 }
 
 var batchWriteFields = []string{
@@ -379,6 +397,11 @@ func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
 	if !isPut && !isDelete {
 		return errMalformedBatchWrite
 	}
+	return r.checkPlainWrite(w)
+}
+
+// checkPlainWrite checks the key of a put or delete in a batch, as parseAndAuthorize does for a path.
+func (r *request) checkPlainWrite(w *engine.Write) error {
 	if err := validate.Key(w.Key); err != nil {
 		return err
 	}
