@@ -19,6 +19,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -57,6 +58,28 @@ func TestSharedClientSurvivesLeaderFaults(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(stalls)) {
 		s := slices.Sorted(slices.Values(stalls[name]))
 		t.Logf("%s: %d faults, median stall %v, longest %v", name, len(s), s[len(s)/2], slices.Max(s))
+	}
+}
+
+// HAProxy resends whole batches by itself, to any node.
+func TestSharedClientSurvivesLeaderFaultsBehindHAProxy(t *testing.T) {
+	t.Parallel()
+	if _, err := harness.LookPath("haproxy"); err != nil {
+		harness.Skip(t, "haproxy", "is not in PATH; .ci/install installs it")
+	}
+	c := harness.Start(t, harness.Options{NoLB: true})
+	proxy := failover.Frontend{Name: "haproxy", Program: "haproxy", ConfigFile: "deploy/proxies/haproxy.cfg", Args: []string{"-f", "FILE"}}
+	url := proxy.Start(t, c, "..")
+
+	db := clientFor(t, client.Config{URLs: []string{url}, Timeout: harness.WaitTimeout})
+	w := &sharedWorkload{t: t, db: db, start: time.Now(), adds: map[string]int{}, order: newOrderChecker(t, db, url)}
+	for i := range *leaderFaults {
+		w.runFault(t.Context(), c, []string{"kill", "pause"}[i%2])
+	}
+
+	w.checkHistory()
+	if err := w.order.wantLater(t.Context(), "ordered/"); err != nil {
+		t.Error(err)
 	}
 }
 

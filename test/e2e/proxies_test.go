@@ -126,6 +126,7 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			checkWriteAndRead(c, frontend)
 			checkReadsAreBalanced(c, frontend)
 			checkPassthrough(c, frontend)
+			checkBinaryFormPasses(c, frontend)
 			checkTLSUpgradeIgnored(c, frontend)
 			if proxy.tuned {
 				checkUnknownMethodGoesToLeader(c, frontend)

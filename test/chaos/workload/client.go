@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
@@ -76,7 +77,7 @@ func (c *client) oneIn(n int) bool { return c.rng.IntN(n) == 0 }
 // send sends the request for o without retrying, and sets o's call and return times.
 func (c *client) send(o *history.Op, target *endpoint, method, path string, headers ...string) (noretry.Response, error) {
 	o.Workload, o.Client, o.Target, o.Call = c.workload, c.id, target.name, c.Now()
-	resp, err := target.Do(method, path, []byte(o.Value), headers...)
+	resp, err := c.do(target, method, path, o.Value, headers...)
 	o.Return = c.Now()
 	return resp, err
 }
@@ -211,49 +212,45 @@ const maxPageSize = 1000
 // if any page could not be read.
 func (c *client) scan(target *endpoint, prefix string, limit int) bool {
 	path := fmt.Sprintf("/kv%s&limit=%d&prefix=%s", c.reads.strongQuery(), limit, url.QueryEscape(prefix))
-	return c.readPages(target, history.Op{Key: prefix}, http.MethodGet, path)
+	accept := []string{"application/json", kvbinary.MediaType}[c.rng.IntN(2)]
+	return c.readPages(target, history.Op{Key: prefix}, http.MethodGet, path, "Accept", accept)
 }
 
 // getMany reads several keys under prefix in a single request and records the ones that exist.
 func (c *client) getMany(target *endpoint, prefix string, keys []string) bool {
+	path := "/kv/get" + c.reads.strongQuery()
+	if c.oneIn(2) {
+		o := history.Op{Key: prefix, Value: string(kvbinary.AppendKeys(nil, keys))}
+		return c.readPages(target, o, http.MethodPost, path, "Content-Type", kvbinary.MediaType)
+	}
+
 	body, err := json.Marshal(map[string][]string{"keys": keys})
 	if err != nil { // marshalling strings cannot fail
 		panic(err)
 	}
-	return c.readPages(target, history.Op{Key: prefix, Value: string(body)}, http.MethodPost, "/kv/get"+c.reads.strongQuery())
+	return c.readPages(target, history.Op{Key: prefix, Value: string(body)}, http.MethodPost, path)
 }
 
 // readPages fetches every page of a result and records them as a single operation.
-func (c *client) readPages(target *endpoint, o history.Op, method, path string) bool {
+func (c *client) readPages(target *endpoint, o history.Op, method, path string, headers ...string) bool {
 	call := c.Now()
 	o.Kind, o.Result = history.Scan, history.OK
 
 	for next := path; next != ""; {
-		resp, err := c.send(&o, target, method, next)
-		var page struct { // response to GET /kv or POST /kv/get
-			Items []struct {
-				history.Item
-				Found *bool // only set by POST /kv/get
-			}
-			Cursor string
-		}
+		resp, err := c.send(&o, target, method, next, headers...)
+		var found []history.Item
+		var cursor string
 		if err == nil && resp.OK() {
-			err = json.Unmarshal(resp.Body, &page)
+			found, cursor, err = decodePage(resp)
 		}
 		if err != nil || !resp.OK() {
 			c.recordFailure(o, resp, err)
 			return false
 		}
 
-		found := []history.Item{}
-		for _, it := range page.Items {
-			if it.Found == nil || *it.Found {
-				found = append(found, it.Item)
-			}
-		}
 		o.Pages = append(o.Pages, found)
-		if next = ""; page.Cursor != "" {
-			next = path + "&cursor=" + url.QueryEscape(page.Cursor)
+		if next = ""; cursor != "" {
+			next = path + "&cursor=" + url.QueryEscape(cursor)
 		}
 	}
 
