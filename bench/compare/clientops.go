@@ -30,7 +30,7 @@ type clientOp struct {
 	dengine dengineCaller
 	etcd    etcdCaller
 	invalid func(context.Context, *client.Client) error // passes a bad argument; nil to skip the variants with failing calls
-	isLarge bool                                        // it uses largeValue, and is measured with one goroutine only
+	isLarge bool                                        // it has its own value, so CPU time matters more than latency
 
 	// Targets for the ratios to etcd. Zero means that there is none.
 	minShared                 map[int]float64 // by the number of callers
@@ -48,8 +48,8 @@ var clientOps = []clientOp{
 	},
 	{name: "compare-and-swap", dengine: dengineSwap, etcd: etcdSwap},
 	{name: "lock", dengine: dengineLock, etcd: etcdLock, minShared: map[int]float64{1: 0.85, 64: 1, 256: 1}},
-	{name: "get-1MB", dengine: dengineLarge(false), etcd: etcdLarge(false), isLarge: true},
-	{name: "put-1MB", dengine: dengineLarge(true), etcd: etcdLarge(true), isLarge: true},
+	{name: "get-1MB", dengine: dengineValue(largeValue, false), etcd: etcdValue(largeValue, false), isLarge: true},
+	{name: "put-1MB", dengine: dengineValue(largeValue, true), etcd: etcdValue(largeValue, true), isLarge: true},
 }
 
 // clientLoad returns a load of k.Connections goroutines spread over n clients of the balancer.

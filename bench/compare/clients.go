@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,7 +40,7 @@ func clientSuite() suite {
 	for _, op := range clientOps {
 		s.groups = append(s.groups, group{"client-" + op.name, op.measure})
 	}
-	s.groups = append(s.groups, group{"client-contended-lock", measureContendedLock})
+	s.groups = append(s.groups, group{"client-contended-lock", measureContendedLock}, group{"client-documents", measureDocuments})
 	return s
 }
 
@@ -49,7 +50,7 @@ func clientTargets() (targets []benchmark.Target) {
 			targets = append(targets, op.targets(n)...)
 		}
 	}
-	return append(targets, contendedLockTargets()...)
+	return slices.Concat(targets, contendedLockTargets(), documentTargets())
 }
 
 // targets returns the ratios to report for n goroutines. Those that weren't measured are ignored.
@@ -94,33 +95,46 @@ func (op clientOp) measure(b *bench, t harness.T) {
 
 	e := startEtcd(t)
 	d := startDengine(t, harness.Options{})
-	ours := func(setup string, clients int, newCall dengineCaller) variant {
-		return variant{withBalancer{d}, func(n int) measurement { return d.clientLoad(t, op.key(setup, n), clients, newCall) }}
-	}
-	theirs := func(setup string, clients int) variant {
-		return variant{e, func(n int) measurement { return e.clientLoad(t, op.key(setup, n), clients, op.etcd) }}
-	}
 
 	for _, n := range goroutineCounts {
 		if op.isLarge && n > 1 {
 			break
 		}
 
-		variants := []variant{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
-		if n > 1 {
-			variants = append(variants, theirs(etcdPooled, etcdClients))
-		}
+		variants := op.sharedVariants(t, d, e, n)
 		if n == allSetupsAt {
-			variants = append(variants, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n))
+			variants = append(variants, op.ours(t, d, ourSeparate, n, op.dengine), op.theirs(t, e, etcdSeparate, n))
 			if op.invalid != nil {
-				variants = append(variants, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
+				variants = append(variants,
+					op.ours(t, d, ourCancelled, 1, op.sometimesCancelled), op.ours(t, d, ourInvalid, 1, op.sometimesInvalid))
 			}
 		}
-
-		round := interleave(b, variants, func(v variant) { b.measure(t, v.cluster, v.load(n)) })
-		op.recordFastestEtcd(round, n)
-		b.add(round)
+		op.measureRound(b, t, n, variants)
 	}
+}
+
+func (op clientOp) ours(t harness.T, d *dengine, setup string, clients int, newCall dengineCaller) variant {
+	return variant{withBalancer{d}, func(n int) measurement { return d.clientLoad(t, op.key(setup, n), clients, newCall) }}
+}
+
+func (op clientOp) theirs(t harness.T, e *etcd, setup string, clients int) variant {
+	return variant{e, func(n int) measurement { return e.clientLoad(t, op.key(setup, n), clients, op.etcd) }}
+}
+
+// sharedVariants returns the setups in which n goroutines share clients.
+func (op clientOp) sharedVariants(t harness.T, d *dengine, e *etcd, n int) []variant {
+	variants := []variant{op.theirs(t, e, etcdShared, 1), op.ours(t, d, ourShared, 1, op.dengine)}
+	if n > 1 {
+		variants = append(variants, op.theirs(t, e, etcdPooled, etcdClients))
+	}
+	return variants
+}
+
+// measureRound measures each variant once with n goroutines.
+func (op clientOp) measureRound(b *bench, t harness.T, n int, variants []variant) {
+	round := interleave(b, variants, func(v variant) { b.measure(t, v.cluster, v.load(n)) })
+	op.recordFastestEtcd(round, n)
+	b.add(round)
 }
 
 // recordFastestEtcd records the round's fastest etcd setup as the baseline for our shared client.

@@ -24,6 +24,8 @@ func docTables(read reader) map[string]string {
 		"failovers": failoverTable(faults, new(benchmark.Sheet), leaderFaults, frontends()),
 		"large":     largeTable(faults, read("scale")),
 		"clients":   clientTable(clients, read("slow-fsync/clients")),
+		"documents": documentTable(clients),
+		"slower":    slowerSizes(clients),
 		"proxy":     proxyTable(read("proxy")),
 		"restart":   restartTable(read("restart")),
 		"etcd":      systems.ServiceSummary("etcd"),
@@ -150,10 +152,58 @@ var headlineOps = []label{{"get", "linearizable reads"}, {"put", "writes"}, {"lo
 func headlineClients(r benchmark.Results) string {
 	s := &benchmark.Sheet{HideRanges: true}
 	var rows [][]string
-	for _, op := range headlineOps {
-		rows = append(rows, append([]string{op.text}, ratios(s, r, op.name+sharedClient, 1, 64)...))
+	for _, op := range slices.Insert(slices.Clone(headlineOps), 2, headlineDocuments...) {
+		if cells := ratios(s, r, op.name+sharedClient, 1, 64); cells[1] != "" {
+			rows = append(rows, append([]string{op.text}, cells...))
+		}
 	}
 	return s.Table([]string{"", "one goroutine", "64 sharing a client"}, rows)
+}
+
+var headlineDocuments = []label{{"get-json-4kB", "reads of a 4 kB document"}, {"put-json-4kB", "writes of a 4 kB document"}}
+
+// valueSizes lists the sizes that are both read and written. Each name follows "get-" or "put-".
+var valueSizes = []struct {
+	label
+	callers int
+}{
+	{label{"json-256B", "256 B"}, 64}, {label{"json-1.5kB", "1.5 kB"}, 64}, {label{"json-4kB", "4 kB"}, 1}, {label{"json-4kB", "4 kB"}, 64},
+	{label{"json-16kB", "16 kB"}, 64}, {label{"json-100kB", "100 kB"}, 16}, {label{"1MB", "1 MB"}, 1},
+}
+
+func goroutines(n int) string {
+	if n == 1 {
+		return "one goroutine"
+	}
+	return fmt.Sprint(n, " goroutines")
+}
+
+func documentTable(r benchmark.Results) string {
+	s := new(benchmark.Sheet)
+	var rows [][]string
+	for _, size := range valueSizes {
+		rows = append(rows, slices.Concat([]string{size.text + ", " + goroutines(size.callers)},
+			ratios(s, r, "get-"+size.name+sharedClient, size.callers), ratios(s, r, "put-"+size.name+sharedClient, size.callers)))
+	}
+	return s.Table([]string{"", "reads", "writes"}, rows)
+}
+
+// slowerSizes returns a sentence that lists every size at which etcd's median rate is higher.
+func slowerSizes(r benchmark.Results) string {
+	var slower []string
+	for _, op := range []label{{"get-", "reads"}, {"put-", "writes"}} {
+		for _, size := range valueSizes {
+			f := r.Figure(benchmark.Key{Workload: op.name + size.name + sharedClient, Connections: size.callers}, benchmark.Ratio)
+			if f.Count > 0 && f.Median < 1 {
+				slower = append(slower, fmt.Sprintf("%s of %s from %s", op.text, size.text, goroutines(size.callers)))
+			}
+		}
+	}
+
+	if len(slower) == 0 {
+		return "etcd is not faster at any size that we measure.\n"
+	}
+	return "etcd is faster at " + strings.Join(slower, ", and ") + ".\n"
 }
 
 func clientTable(r, slowFsync benchmark.Results) string {
