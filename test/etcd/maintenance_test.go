@@ -1,13 +1,18 @@
 package etcd_test
 
 import (
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/etcd"
@@ -62,6 +67,23 @@ func startDefragmenting(t *testing.T, c *etcd.Cluster, member *harness.Process) 
 	})
 }
 
+// connect returns a connection that a member has answered and keeps open.
+func connect(t *testing.T, c *etcd.Cluster, addr string) net.Conn {
+	t.Helper()
+	conn, err := tls.Dial("tcp", addr, c.Client.Transport.(*http.Transport).TLSClientConfig)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+
+	_ = conn.SetDeadline(time.Now().Add(harness.WaitTimeout))
+	io.WriteString(conn, "GET /version HTTP/1.1\r\nHost: etcd\r\n\r\n")
+	if _, err := conn.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	return conn
+}
+
 // Operators defragment because of a NOSPACE alarm, during which etcd only accepts deletions.
 func TestFollowerStandsInWhileFullLeaderDefragments(t *testing.T) {
 	t.Parallel()
@@ -75,6 +97,7 @@ func TestFollowerStandsInWhileFullLeaderDefragments(t *testing.T) {
 			call(t, c, leader.HTTP, "maintenance/alarm", fmt.Sprintf(`{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": %d}`, id+1))
 		}
 
+		open := connect(t, c, tcp.HTTP)
 		startDefragmenting(t, c, leader)
 		for _, balancer := range []*harness.Process{tcp, gateway} {
 			waitForStatus(t, balancer, "the balancer to notice", func(s lb.Status) bool {
@@ -83,6 +106,10 @@ func TestFollowerStandsInWhileFullLeaderDefragments(t *testing.T) {
 		}
 		output(t, etcdctl(t, c, tcp.HTTP, "del", "a"))
 		post(t, gateway, "/v3/kv/deleterange", map[string][]byte{"key": []byte("a")})
+
+		if _, err := io.Copy(io.Discard, open); os.IsTimeout(err) {
+			t.Error("a connection to the leader stayed open, so its client's writes would stall")
+		}
 	})
 }
 
