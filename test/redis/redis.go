@@ -26,6 +26,7 @@ const (
 type Cluster struct {
 	Servers   []*harness.Process // HTTP is the client address, and Dir has the settings and the data
 	Sentinels []*harness.Process
+	Programs  string // the directory of dengine-lb; if empty, StartBalancer builds it
 
 	t    harness.T
 	root string
@@ -109,7 +110,7 @@ func (c *Cluster) SetReplicaOf(server, primary *harness.Process) {
 	}
 }
 
-// RemoveData removes the snapshot of a server that is not running, if it has one.
+// RemoveData removes a server's snapshot, if it has one.
 func (c *Cluster) RemoveData(server *harness.Process) {
 	c.t.Helper()
 	if err := os.RemoveAll(filepath.Join(server.Dir, "dump.rdb")); err != nil {
@@ -164,7 +165,10 @@ func (c *Cluster) StartBalancer(password string) (lb *harness.Process, replicas 
 		c.t.Fatal(err)
 	}
 
-	lb = harness.StartProcess(c.t, dir, filepath.Join(harness.Programs(c.t), "dengine-lb"),
+	if c.Programs == "" {
+		c.Programs = harness.Programs(c.t)
+	}
+	lb = harness.StartProcess(c.t, dir, filepath.Join(c.Programs, "dengine-lb"),
 		[]string{"--config", "redis.toml"}, "DENGINE_LB_ADMIN_LISTEN="+ports[2])
 	lb.HTTP, lb.Health = ports[0], ports[2]
 	harness.WaitForPort(c.t, lb.Name, lb.Health)
