@@ -154,20 +154,28 @@ func TestErrorAtCloseFailsCommand(t *testing.T) {
 		})
 	}
 
-	// These use durable.Write, which must not replace the old file.
+	// These use durable.Write, which must not replace the old file. It holds an earlier backup, because
+	// backup would save beside anything else.
+	earlier, err := exec.CommandContext(t.Context(), filepath.Join(harness.Programs(t), "dengine-node"), "backup", "--at", c.Leader().Dir).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	old := string(earlier)
+	c.Put("a", "2")
+
 	for _, args := range []string{"backup --out file", "doctor --save file"} {
 		t.Run(args, func(t *testing.T) {
 			disk := powerdisk.New(t)
 			file := filepath.Join(disk.Path(), "file")
-			if err := os.WriteFile(file, []byte("old"), 0o600); err != nil {
+			if err := os.WriteFile(file, earlier, 0o600); err != nil {
 				t.Fatal(err)
 			}
 
 			disk.FailClose("file$")
 			wantFailure(t, disk, args)
 
-			if got := string(disk.Contents(file)); got != "old" {
-				t.Errorf("file contains %.20q, want %q", got, "old")
+			if got := string(disk.Contents(file)); got != old {
+				t.Errorf("file contains %.120q, want %.120q", got, old)
 			}
 			if entries, _ := os.ReadDir(disk.Path()); len(entries) != 1 {
 				t.Errorf("the directory contains %v, want no partial file", entries)
