@@ -25,7 +25,8 @@ func TestMessageDisappearsWhenAnotherTabBringsNodeBack(t *testing.T) {
 
 	b.bringToFront()
 	b.waitForText("#subline", "^All 3 nodes are serving")
-	b.wantNoText("body", "killed|start n1")
+	b.wantNoText("body", "start n1")
+	b.wantNoText("#nodes", "killed") // only the events still say so
 }
 
 func TestFailureDisappearsWhenNodeIsBack(t *testing.T) {

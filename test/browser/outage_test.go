@@ -32,9 +32,10 @@ func TestLongOutageShowsItsSecondsAndRemedyAtEveryWidth(t *testing.T) {
 func TestOutageBeforeBalancerStartedIsRemembered(t *testing.T) {
 	t.Parallel()
 	b, up := openCluster(t)
-	for _, name := range []string{"lb", "n1", "n2"} {
-		run(t, up, "kill", name)
-	}
+	run(t, up, "kill", "n1")
+	run(t, up, "kill", "n2")
+	b.waitForText(card("n3"), "Not ready") // it may have been the leader
+	run(t, up, "kill", "lb")
 	b.waitForText("h1", "^No connection$")
 	run(t, up, "start", "lb")
 	b.waitForText("#failover-figure", `^At least ([2-9]|\d\d) s$`)
