@@ -19,13 +19,18 @@ const (
 	// overheadPerChunk is credited back for each chunk, along with the size of its data, so that
 	// large bodies do not reach maxOverhead.
 	overheadPerChunk = 128
+
+	// directReadBytes is the size from which data bypasses the source's buffer. The rest of a smaller chunk
+	// is probably followed by others, which should be returned with it.
+	directReadBytes = 4 << 10
 )
 
 // Source is the input to a ChunkReader, typically a bufio.Reader.
 type Source interface {
 	io.Reader
-	io.ByteReader
 	Buffered() int // how many bytes can be read without waiting
+	Peek(n int) ([]byte, error)
+	Discard(n int) (int, error)
 }
 
 // chunkState identifies the part of the encoding that a ChunkReader expects next.
@@ -70,44 +75,53 @@ func (r *ChunkReader) Read(p []byte) (total int, err error) {
 			return total, io.EOF
 		case r.state == invalid:
 			return total, ErrBadChunks
-		case total > 0 && r.From.Buffered() == 0:
+		case r.From.Buffered() > 0:
+			total += r.decodeBuffered(p[total:])
+		case total > 0:
 			return total, nil
-		case r.state == wantData:
-			var n int
-			n, err = r.readData(p[total:])
-			total += n
+		case r.state == wantData && min(len(p), r.remaining) >= directReadBytes:
+			total, err = r.From.Read(p[:min(len(p), r.remaining)])
+			r.countData(total)
 		default:
-			err = r.readFraming()
+			_, err = r.From.Peek(1)
 		}
 	}
 	return total, noEOF(err)
 }
 
-// readData reads from the current chunk.
-func (r *ChunkReader) readData(p []byte) (int, error) {
-	n, err := r.From.Read(p[:min(len(p), r.remaining)])
+// decodeBuffered decodes buffered input until it runs out, p is full or the body ends.
+func (r *ChunkReader) decodeBuffered(p []byte) (total int) {
+	in, _ := r.From.Peek(r.From.Buffered()) // cannot fail
+	used := 0
+	for used < len(in) && total < len(p) && r.state < finished {
+		if r.state == wantData {
+			n := copy(p[total:], in[used:][:min(len(in)-used, r.remaining)])
+			r.countData(n)
+			used += n
+			total += n
+			continue
+		}
+
+		r.state = r.next(in[used])
+		used++
+		r.overhead++
+		if r.overhead > maxOverhead {
+			r.state = invalid
+		}
+	}
+
+	_, _ = r.From.Discard(used) // cannot fail
+	return total
+}
+
+// countData records that n bytes of the current chunk have been read.
+func (r *ChunkReader) countData(n int) {
 	r.remaining -= n
 	r.overhead = max(0, r.overhead-n)
 	if r.remaining == 0 {
 		r.state = wantDataEnd
 		r.overhead = max(0, r.overhead-overheadPerChunk)
 	}
-	return n, err
-}
-
-// readFraming consumes one byte that is not data.
-func (r *ChunkReader) readFraming() error {
-	c, err := r.From.ReadByte()
-	if err != nil {
-		return err
-	}
-
-	r.state = r.next(c)
-	r.overhead++
-	if r.overhead > maxOverhead {
-		r.state = invalid
-	}
-	return nil
 }
 
 // noEOF converts io.EOF to io.ErrUnexpectedEOF.
@@ -146,7 +160,7 @@ func (r *ChunkReader) next(c byte) chunkState {
 
 // nextInSize is the part of next that parses the chunk size and any trailing whitespace.
 func (r *ChunkReader) nextInSize(c byte) chunkState {
-	digit := strings.IndexByte("0123456789abcdef", toLower(c))
+	digit := hexDigit(c)
 	if digit >= 0 && r.state != wantExtension && r.remaining <= math.MaxInt>>4 {
 		r.remaining = r.remaining<<4 | digit
 		return wantMoreSize
@@ -167,6 +181,17 @@ func (r *ChunkReader) nextInSize(c byte) chunkState {
 		return wantLF
 	}
 	return invalid
+}
+
+// hexDigit returns the value of c, or -1 if it is not a hexadecimal digit.
+func hexDigit(c byte) int {
+	switch c = toLower(c); {
+	case c >= '0' && c <= '9':
+		return int(c - '0')
+	case c >= 'a' && c <= 'f':
+		return int(c-'a') + 10
+	}
+	return -1
 }
 
 // ChunkWriter encodes a chunked body. Each Write is sent immediately as one chunk.

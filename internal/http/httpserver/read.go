@@ -6,8 +6,6 @@ import (
 	"runtime"
 	"sync"
 	"time"
-
-	"github.com/dengine/dengine/internal/http/http1"
 )
 
 // This file implements reading from the client. fasthttp only ever sees the headers of one request
@@ -124,45 +122,35 @@ type bodySource Conn
 
 func (s *bodySource) Read(p []byte) (int, error) {
 	c := (*Conn)(s)
-	if len(c.unread) == 0 {
-		// The rest of a small chunk is probably followed by others, which should be forwarded with it.
-		isSmallChunk := c.exchange.Head.Length == http1.Chunked && len(p) < len(readBuffer{})/4
-		if !isSmallChunk {
-			return c.receive(p)
-		}
-		if err := c.fill(); err != nil {
-			return 0, err
-		}
+	if len(c.unread) > 0 {
+		return c.takeUnread(p), nil
 	}
-	return c.takeUnread(p), nil
+	return c.receive(p)
 }
 
 func (s *bodySource) Buffered() int { return len(s.unread) }
 
-func (s *bodySource) ReadByte() (byte, error) {
+// Peek waits only if nothing is buffered, so n must be 1 or at most Buffered.
+func (s *bodySource) Peek(n int) ([]byte, error) {
 	c := (*Conn)(s)
 	if len(c.unread) == 0 {
-		if err := c.fill(); err != nil {
-			return 0, err
+		c.buffer = readBufferPool.Get().(*readBuffer)
+		received, err := c.receive(c.buffer[:])
+		if err != nil {
+			c.setUnread(nil)
+			return nil, err
 		}
+		c.unread = c.buffer[:received]
 	}
+	return c.unread[:n], nil
+}
 
-	b := c.unread[0]
-	c.unread = c.unread[1:]
+// Discard skips n of the buffered bytes.
+func (s *bodySource) Discard(n int) (int, error) {
+	c := (*Conn)(s)
+	c.unread = c.unread[n:]
 	if len(c.unread) == 0 {
 		c.setUnread(nil)
 	}
-	return b, nil
-}
-
-// fill receives more unread bytes. There must be none left.
-func (c *Conn) fill() error {
-	c.buffer = readBufferPool.Get().(*readBuffer)
-	n, err := c.receive(c.buffer[:])
-	if err != nil {
-		c.setUnread(nil)
-		return err
-	}
-	c.unread = c.buffer[:n]
-	return nil
+	return n, nil
 }
