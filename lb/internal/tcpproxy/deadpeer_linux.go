@@ -16,14 +16,27 @@ const maxRetransmits = 5
 // A backend that has fully closed its connection is indistinguishable from one that has half-closed
 // it, until it answers a keepalive probe with a reset.
 func (l *link) hasDeadPeer() bool {
-	if client := sock.TCPInfo(l.client); client != nil && client.Retransmits >= maxRetransmits {
-		return true
-	}
-
-	server := sock.TCPInfo(l.server)
-	if server == nil {
+	// An idle link has nothing to retransmit. One check is not enough to tell, because it may have come
+	// just before a write.
+	if l.quietChecks.Load() >= 2 && !l.released {
 		return false
 	}
-	reset := l.released && server.State == unix.BPF_TCP_CLOSE
-	return reset || server.Retransmits >= maxRetransmits
+
+	client, server := sock.TCPInfo(l.client), sock.TCPInfo(l.server)
+	if l.committed.Load() && isDelivered(client) && isDelivered(server) {
+		l.quietChecks.Add(1)
+	} else {
+		l.quietChecks.Store(0)
+	}
+
+	reset := l.released && server != nil && server.State == unix.BPF_TCP_CLOSE
+	return reset || isUnresponsive(client) || isUnresponsive(server)
+}
+
+func isDelivered(info *unix.TCPInfo) bool {
+	return info != nil && info.Unacked == 0 && info.Notsent_bytes == 0
+}
+
+func isUnresponsive(info *unix.TCPInfo) bool {
+	return info != nil && info.Retransmits >= maxRetransmits
 }
