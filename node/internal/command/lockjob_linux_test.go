@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -165,7 +166,7 @@ func testLockWaitsForOrphanInOtherSession(t *testing.T, c *nodetest.Cluster) {
 	holder.wantExit(0, "")
 }
 
-// If su receives SIGTERM, it kills its child two seconds later.
+// If su receives SIGTERM, from lock or by way of timeout, it kills its child two seconds later.
 func testLockSparesSu(t *testing.T, c *nodetest.Cluster) {
 	if _, err := harness.LookPath("su"); err != nil {
 		harness.Skip(t, err)
@@ -175,11 +176,22 @@ func testLockSparesSu(t *testing.T, c *nodetest.Cluster) {
 	}
 
 	const worker = `trap 'sleep 3; echo cleaned up; exit 7' TERM; sh -c 'echo $$; exec sleep 100' & wait`
-	holder := start(t, c.URL, "lock", "--ttl", "1h", "su", "--", "su", "root", "-s", "/bin/sh", "-c", worker)
-	holder.pid()
+	su := []string{"su", "root", "-s", "/bin/sh", "-c", worker}
+	for name, wrapper := range map[string][]string{
+		"su alone":                      nil,
+		"su under timeout":              {"timeout", "100"},
+		"su under timeout --foreground": {"timeout", "--foreground", "100"},
+		"su in a script under timeout":  {"timeout", "100", "sh", "-c", `trap : TERM; "$@"; exit`, "sh"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			holder := start(t, c.URL, slices.Concat([]string{"lock", "--ttl", "1h", name, "--"}, wrapper, su)...)
+			holder.pid()
 
-	_ = holder.cmd.Process.Signal(syscall.SIGTERM)
-	holder.wantExit(7, "cleaned up\n")
+			_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+			holder.wantExit(7, "cleaned up\n")
+		})
+	}
 }
 
 // To the outer lock, the inner command looks like a daemon that the inner guard has adopted.

@@ -11,7 +11,9 @@ import (
 // terminate asks each process of the job to exit, and resumes those that are stopped.
 func (t *tree) terminate() {
 	procs := withoutNestedJobs(t.targets())
-	recipients := slices.DeleteFunc(slices.Clone(procs), func(p proctable.Process) bool { return isWaitingSu(p, procs) })
+	recipients := slices.DeleteFunc(slices.Clone(procs), func(p proctable.Process) bool {
+		return isWaitingSu(p, procs) || relaysToWaitingSu(p, procs)
+	})
 
 	if len(recipients) == len(procs) {
 		t.signal(procs, syscall.SIGTERM)
@@ -57,6 +59,17 @@ func isWaitingSu(p proctable.Process, procs []proctable.Process) bool {
 	}
 	return slices.ContainsFunc(procs, func(child proctable.Process) bool {
 		return child.Parent == p.PID && syscall.Kill(child.PID, 0) == nil
+	})
+}
+
+// relaysToWaitingSu reports whether p is timeout, and would pass SIGTERM on to a waiting su among procs. It
+// signals its child and the process group that it leads, and exits along with that child.
+func relaysToWaitingSu(p proctable.Process, procs []proctable.Process) bool {
+	if p.Name != "timeout" {
+		return false
+	}
+	return slices.ContainsFunc(procs, func(su proctable.Process) bool {
+		return (su.Parent == p.PID || su.Group == p.PID) && isWaitingSu(su, procs)
 	})
 }
 
