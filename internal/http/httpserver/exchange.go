@@ -26,6 +26,7 @@ type Exchange struct {
 	body       bodyReader
 	arrival    uint64     // only used for mux requests; see Arrival
 	reserved   int        // bytes charged against Limits.MemoryBytes
+	borrowed   []*[]byte  // see Borrow
 	reservedBy netip.Addr // the client that the reservation is charged to
 	done       func()     // see Defer
 	release    func()     // see Conn.AfterRequest
@@ -152,7 +153,7 @@ func (x *Exchange) finish() {
 		x.server.memory.Release(x.reservedBy, int64(x.reserved))
 		x.reserved = 0
 	}
-	x.body.release()
+	x.returnBuffers(len(x.borrowed))
 	x.Body = nil
 	x.resumed = false
 }

@@ -53,21 +53,21 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 		return a.serveChanges(x, r, scan.Range, opts)
 	}
 
-	isBinary := r.wantsBinaryPage()
+	format := pageFormat{isBinary: r.wantsBinaryPage(), isShared: r.query.value(protocol.ArgWait) != nil, keysOnly: scan.KeysOnly}
 	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
 		seen, index := state.Summarize(scan.Range)
 		resp := Response{Status: http.StatusOK, Index: index, listETag: a.listETag(seen.Summary)}
-		build := func() Response { return a.listResponse(x, state, scan.Range, isBinary) }
+		build := func() Response { return a.listResponse(x, state, scan.Range, format) }
 		switch {
 		case bytes.Contains(r.fields[fieldIfNoneMatch], []byte(resp.listETag)):
 			resp.Status, resp.variesByAccept = http.StatusNotModified, true
 		case scan.count:
 			resp.mediaType = jsonType
 			resp.Body = fmt.Appendf(nil, `{"count":%d}`+"\n", seen.Summary.Count)
-		case r.query.value(protocol.ArgWait) == nil:
+		case !format.isShared:
 			resp = build()
 		default:
-			shared, release := a.lists.acquire(scan.Range, isBinary)
+			shared, release := a.lists.acquire(scan.Range, format.isBinary)
 			x.Defer(release)
 			resp = shared.get(resp.listETag, getConnState(x).poll.start, build)
 		}
@@ -81,9 +81,8 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 }
 
 // listResponse returns the first page of keys in scan.
-func (a *API) listResponse(x *httpserver.Exchange, state engine.Reader, scan engine.Range, isBinary bool) Response {
+func (a *API) listResponse(x *httpserver.Exchange, state engine.Reader, scan engine.Range, format pageFormat) Response {
 	var page engine.Page
-	format := pageFormat{isBinary: isBinary, keysOnly: scan.KeysOnly}
 	size := a.readFittingPage(scan, format, func(scan engine.Range) *engine.Page {
 		page = state.Scan(scan)
 		return &page

@@ -23,10 +23,16 @@ func (a *API) pageResponse(x *httpserver.Exchange, page *engine.Page, size int, 
 	}
 
 	resp := Response{Status: http.StatusOK, Index: page.Index, variesByAccept: true}
-	if format.isBinary {
-		resp.mediaType, resp.Body = kvbinary.MediaType, appendBinaryPage(make([]byte, 0, size), page, format)
+	if format.isShared || size <= LargeBodyBytes {
+		resp.Body = make([]byte, 0, size)
 	} else {
-		resp.mediaType, resp.Body = jsonType, appendJSONPage(make([]byte, 0, size), page, format)
+		resp.Body = x.Borrow(size)
+	}
+
+	if format.isBinary {
+		resp.mediaType, resp.Body = kvbinary.MediaType, appendBinaryPage(resp.Body, page, format)
+	} else {
+		resp.mediaType, resp.Body = jsonType, appendJSONPage(resp.Body, page, format)
 	}
 	return resp
 }
@@ -87,6 +93,7 @@ func (f *pageFormat) measure(page *engine.Page, limit int) (size, fitting int) {
 // A pageFormat holds a page's form and its optional parts.
 type pageFormat struct {
 	isBinary     bool
+	isShared     bool // other requests may send the response too
 	includeFound bool // give every item a "found" field
 	keysOnly     bool // omit the values
 
