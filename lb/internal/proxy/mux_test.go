@@ -40,3 +40,28 @@ func TestChoiceOfMux(t *testing.T) {
 		}
 	}
 }
+
+func TestReadsBypassMuxOnlyWhileAllAreDeclined(t *testing.T) {
+	t.Parallel()
+	req := newRequest(newHead("GET /kv/a"), bodyShape{}, &routing.View{IsDengine: true}, &Settings{})
+	order := &upstream.Order{Backend: &routing.Backend{Pool: new(pool.Pool)}}
+	muxedOf1000 := func(isLarge func(i int) bool) (muxed int) {
+		for i := range 1000 {
+			if m := chooseMux(req, order, false, 0); m != nil {
+				m.Declines.Record(isLarge(i))
+				muxed++
+			}
+		}
+		return muxed
+	}
+
+	if got := muxedOf1000(func(i int) bool { return i%3 == 1 }); got != 1000 {
+		t.Errorf("with some large values, %d reads tried the mux, want all", got)
+	}
+	if got := muxedOf1000(func(int) bool { return true }); got > 25 {
+		t.Errorf("with only large values, %d reads tried the mux, want at most 25", got)
+	}
+	if got := muxedOf1000(func(int) bool { return false }); got < 938 {
+		t.Errorf("once the values are small again, %d reads tried the mux, want at least 938", got)
+	}
+}

@@ -54,6 +54,10 @@ func (t *Trip) sendMuxed() (result Result, usedMux bool) {
 		}
 	}
 
+	if err == nil && t.req.IsRead {
+		chosen.Declines.Record(t.response.Status == protocol.StatusDeclined)
+	}
+
 	switch {
 	case err == nil && t.response.Status != protocol.StatusDeclined:
 		chosen.Responses.Add(1)
