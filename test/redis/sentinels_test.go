@@ -50,11 +50,11 @@ func askSentinels(c *redis.Cluster) (opinions []opinion, err error) {
 		// In this order, a replica whose failover ends in between appears in one of the replies.
 		replicas, err := redis.Do(p.HTTP, "SENTINEL REPLICAS "+redis.Group)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("ask %s: %w", p.Name, err)
 		}
 		primary, err := redis.Do(p.HTTP, "SENTINEL MASTER "+redis.Group)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("ask %s: %w", p.Name, err)
 		}
 		opinions = append(opinions, opinion{parseInstances(primary)[0], parseInstances(replicas)})
 	}
