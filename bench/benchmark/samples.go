@@ -88,6 +88,7 @@ const (
 	PerCPU    Metric = "requests/CPU s" // includes both load generator and server CPU time
 	CPUMicros Metric = "CPU µs/request"
 	RSS       Metric = "RSS MiB"
+	ConnKiB   Metric = "memory KiB/connection"
 
 	Fairness    Metric = "fairness"
 	LongestWait Metric = "wait hand-overs"

@@ -36,7 +36,7 @@ func (r Results) LoadTables() string {
 	precise := &Sheet{Precise: true}
 	tables := []string{precise.pivot("figure", keys, func(k Key) string {
 		cell := ""
-		for _, m := range []Metric{Ratio, P999, Max, KeyBytes, Fairness, LongestWait, HandOver} { // a target has one of these
+		for _, m := range []Metric{Ratio, P999, Max, KeyBytes, ConnKiB, Fairness, LongestWait, HandOver} { // a target has one of these
 			if _, unit, _ := strings.Cut(string(m), " "); k.System == "" {
 				cell += precise.Median(r.Figure(k, m), unit)
 			}
@@ -44,7 +44,7 @@ func (r Results) LoadTables() string {
 		return cell
 	})}
 
-	for _, m := range []Metric{PerSecond, P99, CPUMicros, RSS} {
+	for _, m := range []Metric{PerSecond, P99, CPUMicros, RSS, ConnKiB} {
 		s, unit := new(Sheet), ""
 		if m == PerSecond {
 			unit = "/s"

@@ -29,6 +29,8 @@ func main() {
 			os.Exit(runClient(os.Args[2:], os.Stderr))
 		case plainCommand:
 			os.Exit(runPlain(os.Args[2:], os.Stderr))
+		case streamCommand:
+			os.Exit(runStreamServer(os.Args[2:], os.Stderr))
 		}
 	}
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))

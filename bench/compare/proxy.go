@@ -94,10 +94,15 @@ func (w workload) stream(addr string, connections int) benchmark.Stream {
 
 // proxySuite compares the balancer with other proxies.
 func proxySuite() suite {
-	s := suite{name: "proxy", seconds: 1, targets: proxyTargets, versions: proxyVersions}
+	s := suite{name: "proxy", seconds: 1, versions: proxyVersions}
+	s.targets = func() []benchmark.Target { return slices.Concat(proxyTargets(), relayTargets(), idleTargets()) }
 	for _, w := range workloads() {
 		s.groups = append(s.groups, group{w.group, func(b *bench, t harness.T) { compareProxies(b, t, w) }})
 	}
+	for _, w := range relayWorkloads() {
+		s.groups = append(s.groups, group{w.group, w.compare})
+	}
+	s.groups = append(s.groups, group{"idle", compareIdleMemory})
 	return s
 }
 
@@ -112,6 +117,12 @@ func proxyVersions() (versions map[string]string, missing []string) {
 		}
 		versions[r.name] = v
 	}
+
+	v, err := harness.Version(redisServer, "--version")
+	if err != nil {
+		return versions, append(missing, err.Error())
+	}
+	versions[redisServer] = v
 	return versions, missing
 }
 
@@ -149,7 +160,7 @@ func compareProxies(b *bench, t harness.T, w workload) {
 		} else if !w.tls {
 			order = append(order, direct)
 		}
-		b.add(interleave(b, order, func(r runningProxy) { b.measureProxy(t, r, servers, w, n) }))
+		b.add(interleave(b, order, func(r runningProxy) { b.measureProxy(t, r, servers, w.open(t, r, n)) }))
 	}
 }
 
@@ -183,9 +194,8 @@ func (w workload) open(t harness.T, r runningProxy, n int) measurement {
 }
 
 // measureProxy records a proxy's throughput, latency, CPU time and memory usage.
-func (b *bench) measureProxy(t harness.T, r runningProxy, servers []int, w workload, n int) {
+func (b *bench) measureProxy(t harness.T, r runningProxy, servers []int, load measurement) {
 	t.Helper()
-	load := w.open(t, r, n)
 	defer load.close()
 
 	s, usage, err := b.window.Measure(procstat.New(slices.Concat(r.pids, servers)...), load.Load)

@@ -17,6 +17,7 @@ type proxyConfig struct {
 	Backends      []backend
 	Leader        string // where to send writes; if empty, they can go to any backend
 	Certs         string // the proxy's certificate directory; if empty, TLS is disabled on both sides
+	Bulk          bool   // the responses are large, so bigger buffers pay off
 }
 
 // A backend is a server behind a proxy.

@@ -27,6 +27,8 @@ func docTables(read reader) map[string]string {
 		"documents": documentTable(clients),
 		"slower":    slowerSizes(clients),
 		"proxy":     proxyTable(read("proxy")),
+		"relay":     relayTable(read("proxy")),
+		"idle":      idleTable(read("proxy")),
 		"restart":   restartTable(read("restart")),
 		"etcd":      systems.ServiceSummary("etcd"),
 		"redis":     systems.ServiceSummary("redis"),
@@ -234,6 +236,33 @@ func proxyTable(r benchmark.Results) string {
 		rows = append(rows, append([]string{w.text}, ratios(s, r, w.name+": requests/s, dengine / HAProxy", 1, 64, 256, 1024)...))
 	}
 	return s.Table([]string{"", "1 client", "64", "256", "1,024"}, rows)
+}
+
+// relayTable returns the balancer's CPU time as a multiple of HAProxy's.
+func relayTable(r benchmark.Results) string {
+	s := new(benchmark.Sheet)
+	var rows [][]string
+	for _, w := range []label{
+		{"TCP, GET 256 B from Redis", "`--tcp`, Redis GETs"}, {"TCP, 16 GETs at once from Redis", "`--tcp`, pipelines of 16"},
+		{"TCP, GET 1 MB from Redis", "`--tcp`, 1 MB values"}, {"TCP, a connection per GET from Redis", "`--tcp`, short connections"},
+		{"GET 20,000 chunks of 100 B from one server", "a response in chunks of 100 B"},
+	} {
+		rows = append(rows, append([]string{w.text}, ratios(s, r, w.name+": CPU µs/request, dengine / HAProxy", 1, 64)...))
+	}
+	return s.Table([]string{"", "1 client", "64"}, rows)
+}
+
+func idleTable(r benchmark.Results) string {
+	s := new(benchmark.Sheet)
+	var rows [][]string
+	for _, name := range []string{"idle TCP connection", "quiet event stream", "quiet WebSocket"} {
+		row := []string{name}
+		for _, system := range []string{"dengine", "haproxy"} {
+			row = append(row, s.Median(r.Figure(benchmark.Key{System: system, Workload: name, Connections: 1000}, benchmark.ConnKiB), "KiB"))
+		}
+		rows = append(rows, row)
+	}
+	return s.Table([]string{"", "dengine-lb", "HAProxy"}, rows)
 }
 
 func restartTable(r benchmark.Results) string {
