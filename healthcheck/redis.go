@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -23,8 +24,9 @@ type Evidence struct {
 	Process string
 	Claims  bool // it calls itself a primary; otherwise it is a replica
 
-	// WasReplica reports whether this process has received data from a primary. Parent proves less,
-	// because a server that restarts from a snapshot can have one too.
+	// WasReplica reports whether this process has received data from a primary, or has run REPLICAOF. If it
+	// Claims, somebody has therefore promoted it. Parent proves less, because a server that restarts from a
+	// snapshot can have one too.
 	WasReplica  bool
 	HasReplicas bool
 
@@ -75,7 +77,7 @@ func parseEvidence(body []byte) Evidence {
 	isPositive := func(name string) bool { return info[name] != "" && info[name] != "0" }
 	e.Process = info["run_id"]
 	e.Claims = info["role"] == "master"
-	e.WasReplica = isPositive("total_net_repl_input_bytes")
+	e.WasReplica = isPositive("total_net_repl_input_bytes") || hasRun(info["cmdstat_replicaof"]) || hasRun(info["cmdstat_slaveof"])
 	e.HasReplicas = isPositive("connected_slaves")
 	e.History, e.Parent = info["master_replid"], info["master_replid2"]
 	if !e.Claims {
@@ -83,6 +85,16 @@ func parseEvidence(body []byte) Evidence {
 		e.Linked = info["master_link_status"] == "up"
 	}
 	return e
+}
+
+// hasRun reports whether a command's line in INFO commandstats shows a call that succeeded.
+func hasRun(stats string) bool {
+	counts := make(map[string]int)
+	for field := range strings.SplitSeq(stats, ",") {
+		name, value, _ := strings.Cut(field, "=")
+		counts[name], _ = strconv.Atoi(value)
+	}
+	return counts["calls"] > counts["failed_calls"]
 }
 
 // redisBusy matches the errors that every client gets, unlike those that blame the check's settings.

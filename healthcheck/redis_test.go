@@ -24,6 +24,22 @@ func TestEvidenceInRedisReply(t *testing.T) {
 			"run_id:p1|total_net_repl_input_bytes:0|role:master|connected_slaves:0|min_slaves_good_slaves:0",
 			evidence{Process: "p1", Claims: true, LacksReplicas: true},
 		},
+		"new primary that Sentinel has chosen": {
+			"run_id:p1|total_net_repl_input_bytes:0|role:master|cmdstat_slaveof:calls=1,usec=9,rejected_calls=0,failed_calls=0",
+			evidence{Process: "p1", Claims: true, WasReplica: true},
+		},
+		"promoted primary on Redis 6.0": {
+			"run_id:p1|role:master|cmdstat_replicaof:calls=2,usec=9,usec_per_call=4.50",
+			evidence{Process: "p1", Claims: true, WasReplica: true},
+		},
+		"REPLICAOF was refused": {
+			"run_id:p1|role:master|cmdstat_slaveof:calls=0,usec=0,rejected_calls=1,failed_calls=0",
+			evidence{Process: "p1", Claims: true},
+		},
+		"REPLICAOF failed": {
+			"run_id:p1|role:master|cmdstat_replicaof:calls=1,usec=9,rejected_calls=0,failed_calls=1",
+			evidence{Process: "p1", Claims: true},
+		},
 		"replica": {
 			"run_id:p1|loading:0|role:slave|master_host:::1|master_port:6379|master_link_status:up|master_replid:h1",
 			evidence{Process: "p1", History: "h1", Upstream: "[::1]:6379", Linked: true},

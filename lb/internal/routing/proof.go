@@ -12,7 +12,7 @@ import (
 // Every Redis server starts as a primary unless it is told otherwise, so its claim proves nothing, and the
 // order of claims proves little. If the checks supply evidence, the best proof wins instead:
 //
-//  1. A process that we see turn from a replica into a primary is served at once; see redisGroup.observe.
+//  1. A process that we see being promoted is served at once; see redisGroup.observe.
 //  2. A served process that has had proof stays, and clients wait while it is silent; see choose.
 //  3. Otherwise, a claimant gets a point for having been promoted, and one if a replica follows it. The
 //     highest score wins, unless something speaks against it; see doubt.
@@ -98,8 +98,8 @@ func (g *redisGroup) choose(d *decision, now time.Time) (winner *Backend, object
 		incumbent = nil
 	}
 	if incumbent != nil && g.served.proven {
-		// Sentinel can choose a server that has restarted as a primary, so there is no promotion to see. An
-		// operator's mistake looks the same, and moving the clients would then lose their data.
+		// Sentinel can choose a server that has restarted as a primary, which only INFO commandstats shows.
+		// Without that, an operator's mistake looks the same, and moving the clients would lose their data.
 		if rival := g.desertedFor(incumbent, true); rival != nil {
 			return nil, "the replicas of " + incumbent.Name() + " have moved to " + rival.Name() + ", which was not promoted" + adviceReplicaOf
 		}

@@ -51,6 +51,7 @@ func (w *redisWorld) apply(event string) {
 	s := w.servers[name]
 	switch verb {
 	case "promote":
+		s.WasReplica = true // the statistics of commands show it, even if s was a primary already
 		if s.upstream != "" {
 			s.upstream, s.Parent, s.History = "", s.History, w.newID()
 		}
@@ -226,6 +227,9 @@ func TestRedisPrimaryWithBestProofIsServed(t *testing.T) {
 		"and then the primary restarts":        failover + "a:reload c:restart-a b:reload =doubt c:follow-b =b",
 		"Sentinel picks a restarted replica":   "b:restart c:follow-b =doubt a:follow-b =b",
 		"it picks one after a crash":           "b:restart a:dead =doubt c:follow-b =b",
+		"it picks the only server left":        "c:dead b:restart a:dead =doubt +1m =doubt b:promote =b a:reload =b",
+		"it does so while the primary stalls":  "c:dead b:restart a:frozen =doubt +1m =doubt b:promote =b a:wake =b",
+		"it has given up on that server":       "b:restart b:frozen a:dead c:promote b:wake,b:promote =c",
 
 		"a busy primary":             "a:busy =a +1m =a a:wake =a",
 		"a busy primary has a rival": "b:restart a:busy =doubt a:wake =a",

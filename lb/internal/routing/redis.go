@@ -75,7 +75,8 @@ func (g *redisGroup) observe(be *Backend, o healthcheck.Observation, now time.Ti
 	s.outdated = same && last.outdated && e.Claims
 	s.repointed = same && !e.Claims && (last.repointed || (witnessed && e.Upstream != last.Upstream))
 
-	if witnessed && e.Claims && !last.Claims {
+	// Sentinel also promotes a replica that has restarted as a primary, which changes only its statistics.
+	if witnessed && e.Claims && (!last.Claims || (e.WasReplica && !last.WasReplica)) {
 		for _, other := range g.servers {
 			other.outdated = true
 		}
