@@ -182,6 +182,47 @@ func TestBalancerSwitchesToRecoveredCluster(t *testing.T) {
 	wantBody(t, do(t, client(t), "PUT", bal.url("/kv/a"), "x"), "n1")
 }
 
+// Two lost nodes come back with their old data while the recovered node is restarting.
+func TestWriteWaitsForRecoveredClusterAlthoughOldOneHasLeader(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t)
+	stop := func(n *fakeNode) {
+		n.update(func(r *healthcheck.Report) { *r = healthcheck.Report{ID: n.id, Role: healthcheck.RoleStarting} })
+	}
+	startRecovered := func() {
+		nodes[0].update(func(r *healthcheck.Report) { r.After, r.Generation = []string{"x"}, 1 })
+		formCluster("z", nodes[0])
+		nodes[0].becomeLeader(1)
+	}
+
+	formCluster("x", nodes...)
+	nodes[1].becomeLeader(4)
+	bal := startBalancer(t, config(nodes...))
+	bal.waitForView(t, 3, "n2")
+
+	var oldReports []healthcheck.Report
+	for _, n := range nodes[1:] {
+		n.withLock(func() { oldReports = append(oldReports, n.report) })
+		stop(n)
+	}
+	bal.waitForView(t, 1, "")
+	startRecovered()
+	bal.waitForView(t, 1, "n1")
+
+	stop(nodes[0])
+	bal.waitForView(t, 0, "")
+	for i, n := range nodes[1:] {
+		n.update(func(r *healthcheck.Report) { *r = oldReports[i] })
+		eventually(t, "the old node to be refused", func() bool { return strings.Contains(bal.backend(n.id).Reason, "cluster x") })
+	}
+
+	held := doAsync(client(t), "PUT", bal.url("/kv/a"), "x")
+	eventually(t, "the write to wait or end", func() bool { return bal.Status().Held.Now == 1 || len(held) > 0 })
+
+	startRecovered()
+	wantBody(t, await(t, held), "n1")
+}
+
 // The nodes are restored from a backup that includes the old cluster's sessions. The balancer
 // should switch to the new cluster without replaying writes that it sent to the old one.
 func TestWritesAreNotReplayedOnRestoredCluster(t *testing.T) {

@@ -123,7 +123,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 	}
 }
 
-// Requests should fail immediately only if another cluster has replaced the served one.
+// Requests should fail immediately only if an unrelated cluster has replaced the served one.
 // Otherwise they are held.
 func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 	t.Parallel()
@@ -133,7 +133,7 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 		"a=N!a b= c=":       false, // only one node has started so far
 		"a=N b=N c=N":       false, // no leader yet
 		"a=N! b=N! c=Z<X!c": false,
-		"a=X! b=X! c=":      true, // the successor may have given way to the old nodes
+		"a=X! b=X! c=":      false, // the old nodes are up, but the successor is still starting
 		"a= b= c=":          false,
 	} {
 		var reports []nodeReport
@@ -142,8 +142,8 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 		}
 
 		served := clusterChoice{clusterState: groupByCluster([]nodeReport{parseReport("c=Z<X!c")})[0], final: true}
-		if got := served.replacedReason(addrs, reports, groupByCluster(reports)); (got != "") != want {
-			t.Errorf("with nodes %q, replacedReason() = %q, want non-empty = %t", spec, got, want)
+		if got, _ := served.explainAbsence(addrs, reports, groupByCluster(reports)); (got != "") != want {
+			t.Errorf("with nodes %q, the reason to fail is %q, want non-empty = %t", spec, got, want)
 		}
 	}
 }
@@ -156,9 +156,8 @@ func TestBalancerExplainsWhyItRefusesPredecessor(t *testing.T) {
 			s.do(event)
 		}
 
-		v := s.View()
-		if !strings.Contains(v.ReplacedReason, "restart the balancer if their log says that they gave way to X") {
-			t.Errorf("ReplacedReason = %q, want advice for a successor that gave way", v.ReplacedReason)
+		if !strings.Contains(s.Outage(0), "restart the balancer if their log says that they gave way to X") {
+			t.Errorf("Outage() = %q, want advice for a successor that gave way", s.Outage(0))
 		}
 		if got, want := s.describe(), "leader=none cluster=Y readers="; got != want {
 			t.Errorf("routing = %q, want %q", got, want)

@@ -112,7 +112,7 @@ func (a *termArbiter) decide(old *View, now time.Time) (d decision) {
 	d.view = a.elect(nodes, old, now)
 	d.view.IsDengine = true
 	d.view.Cluster = a.served.id
-	d.view.ReplacedReason = a.served.replacedReason(a.addresses(), a.nodeReports(), a.clusters)
+	d.view.ReplacedReason, d.view.Doubt = a.served.explainAbsence(a.addresses(), a.nodeReports(), a.clusters)
 	a.streams.decide(&d, now)
 	return d
 }
