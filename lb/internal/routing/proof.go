@@ -28,7 +28,11 @@ const (
 	lapseTime = 15 * time.Second
 )
 
-const adviceReplicaOf = "; unless Sentinel settles this, run REPLICAOF on the server that is wrong"
+const adviceReplicaOf = "; unless Sentinel settles this, compare their data (DBSIZE), " +
+	"then run REPLICAOF HOST PORT on the one to discard, which erases its data"
+
+// objectionTie begins the objection that applies to several claimants alike.
+const objectionTie = "the proof is equally good for "
 
 // decide sets d's View.
 func (g *redisGroup) decide(d *decision, nodes []Node, old *View, now time.Time) {
@@ -48,7 +52,7 @@ func (g *redisGroup) decide(d *decision, nodes []Node, old *View, now time.Time)
 			}
 		case n.Primary:
 			n.deposed = "it claims to be the primary, but " + objection
-			doubt = cmp.Or(doubt, "connections wait because "+n.Name()+" claims to be the primary, but "+objection)
+			doubt = cmp.Or(doubt, explainWait(n, objection))
 		case n.Up && winner != nil && followed != nil && followed != winner && g.servers.of(followed).Claims:
 			n.Ready, n.Reason = false, "it follows "+followed.Name()+", but the primary is "+winner.Name()
 		}
@@ -76,6 +80,15 @@ func (g *redisGroup) canLead(n Node) bool {
 	return g.find(func(_ *Backend, s *redisServer) bool { return s.current && s.Claims }) == nil
 }
 
+// explainWait returns why connections wait although n claims the lead. In a tie, it singles out nobody, since
+// that would look like the server to discard.
+func explainWait(n *Node, objection string) string {
+	if strings.HasPrefix(objection, objectionTie) {
+		return "connections wait because " + objection
+	}
+	return "connections wait because " + n.Name() + " claims to be the primary, but " + objection
+}
+
 // explainLoss returns the objection to every claim but winner's.
 func (g *redisGroup) explainLoss(winner *Backend) string {
 	name := winner.Name()
@@ -83,7 +96,7 @@ func (g *redisGroup) explainLoss(winner *Backend) string {
 		return name + " has better proof" + adviceReplicaOf
 	}
 	return name + ", which is failing its checks, has better proof; " +
-		"if that is gone for good, point a replica at the new primary, or remove " + name + " from the backends"
+		"if that is gone for good, remove " + name + " from the backends"
 }
 
 // choose returns the backend with the best proof, which may be busy or silent. If there is none, it returns
@@ -217,7 +230,7 @@ func (g *redisGroup) explainTie(best []*Backend) string {
 		}
 		names = append(names, be.Name())
 	}
-	return "the proof is equally good for " + strings.Join(names, " and ") + adviceReplicaOf
+	return objectionTie + strings.Join(names, " and ") + adviceReplicaOf
 }
 
 func explainUnknown(be *Backend) string {
@@ -248,7 +261,7 @@ func (g *redisGroup) doubt(d *decision, be *Backend, points int, now time.Time) 
 		return noProof + replica.Name() + " follows " + g.servers.of(replica).Upstream + adviceReplicaOf
 	}
 	if anotherLed {
-		return noProof + "the last primary was " + last.Name() + "; to accept it anyway, point a replica at it or restart the balancer"
+		return noProof + "the last primary was " + last.Name() + "; to accept it anyway, restart the balancer"
 	}
 	return ""
 }

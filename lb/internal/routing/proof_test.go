@@ -251,6 +251,26 @@ func TestRedisPrimaryWithBestProofIsServed(t *testing.T) {
 	}
 }
 
+// Operators follow this advice in a hurry, and REPLICAOF erases the server that runs it.
+func TestAdviceOnRedisClaimsDoesNotEndangerData(t *testing.T) {
+	t.Parallel()
+	for history, want := range map[string]string{
+		"stop b:restart c:dead start": "connections wait because the proof is equally good for a and b; " +
+			"unless Sentinel settles this, compare their data (DBSIZE), then run REPLICAOF HOST PORT on the one to discard, which erases its data",
+		"c:dead b:restart a:frozen": "connections wait because b claims to be the primary, but a, which is failing its checks, " +
+			"has better proof; if that is gone for good, remove a from the backends",
+		"c:dead b:restart a:dead": "connections wait because b claims to be the primary, but it has neither a replica " +
+			"nor the latest promotion, and the last primary was a; to accept it anyway, restart the balancer",
+	} {
+		w := redisWorld{order: "abc"}
+		w.play(t, history+" =advice", func(s *script, _ string) {
+			if got := s.View().Doubt; got != want {
+				t.Errorf("%s:\n got %q\nwant %q", history, got, want)
+			}
+		})
+	}
+}
+
 // "=a/abc" means that a keeps its writers, and all three keep their readers.
 func TestRedisConnectionsAreClosed(t *testing.T) {
 	t.Parallel()
