@@ -127,6 +127,24 @@ func TestRestartedFormerPrimaryGetsNoClients(t *testing.T) {
 	}
 }
 
+// Its role doesn't change and no replica can follow it, so only its command statistics show that Sentinel chose it.
+func TestLastServerIsServedAfterRestartingAsPrimary(t *testing.T) {
+	t.Parallel()
+	c := start(t)
+	b := startBalancer(t, c)
+	last := c.Servers[1]
+	c.SetReplicaOf(last, nil)
+
+	for _, server := range slices.Backward(c.Servers) {
+		server.Kill()
+	}
+	last.Start()
+
+	if got := serversBehind(t, c, b.HTTP); got != last.Name { // the first connection waits for the failover
+		t.Errorf("the primary's port leads to %s, want %s", got, last.Name)
+	}
+}
+
 func TestLoadingReplicaGetsNoClients(t *testing.T) {
 	t.Parallel()
 	c := start(t)
