@@ -7,6 +7,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/sha1"
 	"encoding/base64"
@@ -14,6 +15,7 @@ import (
 	"flag"
 	"io"
 	"maps"
+	"net"
 	"net/http"
 	"strconv"
 	"time"
@@ -31,6 +33,7 @@ func main() {
 		n.HandleTx("POST /swap/{key}", swap)
 		n.Handle("GET /echo", http.HandlerFunc(echo))
 		addCounterRoutes(n)
+		addStreamRoutes(n)
 		if *sendBuffer > 0 {
 			n.Go(func(ctx context.Context) error {
 				// View returns only once the node has opened its ports and joined the cluster.
@@ -160,17 +163,25 @@ func swap(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, strconv.Itoa(len(old)))
 }
 
-// echo completes a WebSocket handshake (RFC 6455, section 4.2.2) and then echoes the raw bytes that
-// it receives.
+// echo opens a WebSocket and echoes the raw bytes that it receives.
 func echo(w http.ResponseWriter, r *http.Request) {
-	conn, in, err := http.NewResponseController(w).Hijack()
+	conn, in, err := acceptWebSocket(w, r)
 	if err != nil {
 		return
 	}
 	defer conn.Close()
+	io.Copy(conn, in)
+}
+
+// acceptWebSocket completes a WebSocket handshake (RFC 6455, section 4.2.2).
+func acceptWebSocket(w http.ResponseWriter, r *http.Request) (net.Conn, *bufio.ReadWriter, error) {
+	conn, in, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return nil, nil, err
+	}
 
 	accept := sha1.Sum([]byte(r.Header.Get("Sec-WebSocket-Key") + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
 	io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
 		"Sec-WebSocket-Accept: "+base64.StdEncoding.EncodeToString(accept[:])+"\r\n\r\n")
-	io.Copy(conn, in)
+	return conn, in, nil
 }

@@ -29,8 +29,13 @@ type client struct {
 	rings      *atomic.Int64 // see trial.rings
 	bellWrites int64         // the bell's number of writes, as last seen by pollChanges
 
+	stream   stream
+	troubled *nodeSet      // see trial.troubled
+	slowest  time.Duration // the longest step so far
+
 	// These fields may be used by other goroutines.
 	started, finished atomic.Int64 // numbers of steps
+	edition           atomic.Int64 // the latest news that its stream has shown
 	hurried           atomic.Bool  // the client must not pause
 	due               atomic.Bool  // the client must skip its next pause
 	mu                sync.Mutex
@@ -63,6 +68,10 @@ func (c *client) expand(r request) request {
 
 // pause waits until the client may start its next step. It returns false if the client should stop.
 func (c *client) pause(ctx context.Context) bool {
+	if c.row.is(follows) {
+		return ctx.Err() == nil
+	}
+
 	end := time.Now().Add(rand.N(maxPause))
 	for ctx.Err() == nil && !c.hurried.Load() && !c.due.Swap(false) && time.Now().Before(end) {
 		time.Sleep(rand.N(pollInterval)) // random, so that the clients don't proceed in lockstep
@@ -77,6 +86,7 @@ func (c *client) step() {
 
 	start := time.Now()
 	err := c.row.step(c)
+	c.slowest = max(c.slowest, time.Since(start))
 	if err == nil {
 		return
 	}
@@ -98,11 +108,22 @@ func (c *client) record(f *failure) {
 	c.failures = append(c.failures, timedFailure{f, time.Now()})
 }
 
+// progress returns the number of finished steps or, for a stream, the edition that it shows.
+func (c *client) progress() int64 {
+	if c.row.is(follows) {
+		return c.edition.Load()
+	}
+	return c.finished.Load()
+}
+
 // waiting describes the current request as if it were never going to complete.
 func (c *client) waiting() *failure {
 	f := &failure{symptom: stuck, detail: fmt.Sprintf("the cluster has recovered and committed %d writes since", patience)}
 	if c.inBody.Load() {
 		f.symptom = stuckInBody
+	}
+	if c.row.is(follows) {
+		f.symptom = stale
 	}
 	return f
 }

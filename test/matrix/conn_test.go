@@ -98,6 +98,9 @@ const (
 	stuckInBody symptom = "still waiting for the rest of the response"
 	timedOut    symptom = "timed out"
 	wrongResult symptom = "wrong result"
+
+	stale           symptom = "stream is not current"
+	endedNeedlessly symptom = "stream ended on a healthy node"
 )
 
 // symptomOf returns timedOut if err means that the client gave up waiting, and otherwise fallback.

@@ -38,6 +38,7 @@ func TestEveryPartOfTheAPIHasARow(t *testing.T) {
 	tr.start()
 	tr.settle()
 	tr.stop()
+	tr.judgeEndings()
 
 	for _, c := range tr.clients {
 		for _, f := range c.failures {

@@ -9,5 +9,8 @@
 // or is still waiting several seconds after the cluster has recovered. The only failures allowed are
 // the exceptions (exceptions_test.go) that docs/guarantees.md lists under guarantee 5.
 //
+// Event streams and WebSockets (streams_test.go) must be current or end, and may only end on a node that
+// is in trouble. Their clients then reconnect.
+//
 // See docs/internals/testing.md for how to run and extend the matrix.
 package matrix

@@ -47,6 +47,7 @@ func TestNoRequestNoticesAFault(t *testing.T) {
 			for range f.attempts {
 				f.run(tr)
 				tr.settle()
+				tr.troubled.names.Clear()
 			}
 			tr.finish()
 

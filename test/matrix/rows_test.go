@@ -27,6 +27,7 @@ const (
 	ordinary       // served by Handle
 	streamed       // the handler's response is too large to be sent in one piece
 	flushed        // the handler sends its headers before it uses the node
+	follows        // the client keeps a stream open; see streams_test.go
 	failFast
 )
 
@@ -154,4 +155,10 @@ var rows = []row{
 	{"Handle POST, slow", writes | ordinary | slow, count(req("POST /plain/{key}?work=500ms"))},
 	{"Handle POST, 1 MB request", writes | ordinary | slow, count(req("POST /plain/{key}").with(large))},
 	{"Handle POST, 1 MB response", writes | ordinary | streamed | slow, count(req("POST /plain/{key}?pad=1000000"))},
+
+	// Streams. Only the balancer can end the detached ones.
+	{"event stream", follows | ordinary, follow("GET /events/news", eventStream)},
+	{"event stream, detached", follows | ordinary, follow("GET /events/news?detached", eventStream)},
+	{"WebSocket", follows | ordinary, follow("GET /socket/news", webSocket)},
+	{"WebSocket, detached", follows | ordinary, follow("GET /socket/news?detached", webSocket)},
 }

@@ -49,6 +49,8 @@ type trial struct {
 	balancer *conn // for the trial's own requests
 	clients  []*client
 	rings    atomic.Int64 // number of successful calls to ring
+	edition  int64        // of the news that streams follow
+	troubled nodeSet      // nodes whose streams may end because of the current fault
 
 	failed  *harness.Process // a node that must not be asked anything, because it may be frozen
 	exposed map[string]bool  // names of the rows that had a request in flight at a fault
@@ -83,9 +85,15 @@ func newTrial(t *testing.T, f fault, o harness.Options, secure bool) *trial {
 		if r.is(reads) {
 			n = readersPerRow
 		}
-		for range n {
+		if r.is(follows) {
+			n = len(c.Nodes)
+		}
+		for i := range n {
 			key := fmt.Sprintf("client%03d", len(tr.clients))
-			cl := &client{conn: conn{endpoint: balancer}, row: r, key: key, etag: etag, rings: &tr.rings}
+			cl := &client{conn: conn{endpoint: balancer}, row: r, key: key, etag: etag, rings: &tr.rings, troubled: &tr.troubled}
+			if r.is(follows) {
+				cl.stream.home = c.Nodes[i].Name
+			}
 			t.Cleanup(cl.close)
 			tr.clients = append(tr.clients, cl)
 		}
@@ -131,7 +139,8 @@ func (tr *trial) start() {
 		cancel()
 		done := make(chan struct{})
 		go func() { wg.Wait(); close(done) }()
-		for tr.ring() == nil && !closedWithin(done, pollInterval) { // a poll may start just after the bell
+		// A poll may start just after the bell.
+		for tr.ring() == nil && tr.publish() == nil && !closedWithin(done, pollInterval) {
 		}
 		<-done
 	})
@@ -241,8 +250,10 @@ func (tr *trial) settle() {
 // settleExceptPolls is like settle, but leaves the long polls waiting.
 func (tr *trial) settleExceptPolls() {
 	tr.t.Helper()
-	isPrompt := func(r row) bool { return !r.is(polls) }
-	tr.await(tr.currentSteps(isPrompt))
+	isPrompt := func(r row) bool { return !r.is(polls | follows) }
+	current := tr.currentSteps(isPrompt)
+	maps.Copy(current, tr.nextEdition())
+	tr.await(current)
 
 	next := tr.currentSteps(isPrompt)
 	for c := range next {
@@ -263,7 +274,7 @@ func (tr *trial) currentSteps(selected func(row) bool) map[*client]int64 {
 	return steps
 }
 
-// await waits until each client has finished the given step, and records a failure for those that
+// await waits until each client has made the given progress, and records a failure for those that
 // exhaust our patience.
 func (tr *trial) await(steps map[*client]int64) {
 	tr.t.Helper()
@@ -274,7 +285,7 @@ func (tr *trial) await(steps map[*client]int64) {
 
 	tick := time.Tick(roundTrip) // writes are faster than this only without delayed links
 	for range patience {
-		maps.DeleteFunc(steps, func(c *client, step int64) bool { return c.finished.Load() >= step })
+		maps.DeleteFunc(steps, func(c *client, step int64) bool { return c.progress() >= step })
 		if !tr.anyMustFinish(steps) {
 			return
 		}
@@ -287,7 +298,7 @@ func (tr *trial) await(steps map[*client]int64) {
 	}
 
 	for c, step := range steps {
-		if c.finished.Load() < step && !tr.mayWait(c) {
+		if c.progress() < step && !tr.mayWait(c) {
 			c.record(c.waiting())
 		}
 	}
@@ -309,6 +320,7 @@ func (tr *trial) mayWait(c *client) bool { return excuse(c.row, tr.fault, c.wait
 func (tr *trial) finish() {
 	tr.t.Helper()
 	tr.stop()
+	tr.judgeEndings()
 
 	var wg sync.WaitGroup
 	for _, c := range tr.clients {
