@@ -158,6 +158,61 @@ func TestBackendLearnsThatClientOfQuietStreamLeft(t *testing.T) {
 	})
 }
 
+// startBrokenUpload opens a response while the request is still being sent, and then breaks the request. The
+// backend has seen that, and has sent some more of its response.
+func startBrokenUpload(t *testing.T, head string) (*testBalancer, *testStream) {
+	t.Helper()
+	conns := make(chan net.Conn, 1)
+	bal := startServiceBalancer(t, rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		if _, err := http.ReadRequest(r); err == nil {
+			io.WriteString(c, head)
+			io.Copy(io.Discard, r)
+			conns <- c
+			<-t.Context().Done()
+		}
+	}), func(cfg *lb.Config) {
+		lb.Tune(cfg).MaxBufferedBody = 4
+		cfg.BackendTimeout = 3 * waitTimeout
+	})
+
+	s := &testStream{client: dial(t, bal.Addr())}
+	write(t, s.client, "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+encodeChunk("upload"))
+	resp, err := http.ReadResponse(bufio.NewReader(s.client), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.body = resp.Body
+
+	write(t, s.client, "not a chunk\r\n")
+	s.backend = harness.Receive(t, "the end of the upload", conns)
+	s.pass(t, encodeChunk("first"), "first")
+	return bal, s
+}
+
+func TestStreamOutlivesItsUpload(t *testing.T) {
+	t.Parallel()
+	for name, head := range map[string]string{"events": eventStreamHead, "download": downloadHead} {
+		t.Run(name+" can be finished", func(t *testing.T) {
+			t.Parallel()
+			_, s := startBrokenUpload(t, head)
+
+			s.pass(t, encodeChunk("last")+lastChunk, "last")
+			if rest, err := io.ReadAll(s.body); len(rest) > 0 || err != nil {
+				t.Errorf("end of the body: got %q, %v", rest, err)
+			}
+		})
+
+		t.Run(name+" ends when the client leaves", func(t *testing.T) {
+			t.Parallel()
+			bal, s := startBrokenUpload(t, head)
+
+			s.client.Close()
+
+			eventually(t, "the request to end", func() bool { return bal.Status().Requests.InFlight == 0 })
+		})
+	}
+}
+
 // Each write ends at a point where a decoder might wait for more.
 func TestChunkIsNotHeldBackByIncompleteSuccessor(t *testing.T) {
 	t.Parallel()

@@ -74,7 +74,7 @@ func (r *bodyRelay) writeTo(w io.Writer) error {
 	switch err := r.copy(w); {
 	case err == io.EOF && t.relayed >= int64(t.response.Length):
 		return nil
-	case t.uploadFailed():
+	case err != httpserver.ErrDetach && t.uploadFailed():
 		return ErrUploadFailed
 	case err == io.EOF:
 		return io.ErrUnexpectedEOF
@@ -142,7 +142,7 @@ func (r *bodyRelay) awaitData() error {
 			return err
 		case isUploading && r.client.ClientGone():
 			return ErrClientGone
-		case !r.detached && !isUploading && !t.uploadFailed():
+		case !r.detached && !isUploading:
 			r.detached = true
 			return httpserver.ErrDetach
 		}
