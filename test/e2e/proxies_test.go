@@ -28,8 +28,8 @@ type proxyConfig struct {
 	retriesWrites bool
 
 	// closesClients is true if the proxy hangs up on the client without responding when a node
-	// drops a request, unless it was the first request on the connection. This cannot be turned off
-	// in HAProxy.
+	// drops a request, unless it was the first request on the connection. HAProxy 2.6 goes by the
+	// client's connection, and 3.4 by the node's. This cannot be turned off.
 	closesClients bool
 }
 
