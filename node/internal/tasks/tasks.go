@@ -91,7 +91,7 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 		case err == nil:
 			return
 		case ctx.Err() == nil:
-			g.log.Error("application task failed", zap.Error(err))
+			g.log.Error("application task failed", zap.String("task", failures.Name), zap.Error(err))
 			g.Failures.Inc()
 		case !errors.Is(err, context.Canceled): // probably caused by the cancellation, so don't count it
 			g.log.Info("application task stopped with an error", zap.Error(err))
