@@ -39,6 +39,10 @@ type batcher struct {
 	probes    *probeGate
 	unbatched []semaphore // see maxUnbatched
 
+	// large, if set, collects the calls above largeCallBytes. A batch of writes is executed only once
+	// all of it has arrived, so on a slow link, they would hold up the small ones.
+	large *batcher
+
 	mu       sync.Mutex
 	open     *batch          // nil if no calls are waiting
 	previous <-chan struct{} // closed once all callers have left the newest batch
@@ -56,7 +60,10 @@ func newBatchers(level Consistency, servers int) (reads, writes *batcher) {
 			unbatched: newSemaphores(servers, maxUnbatched),
 		}
 	}
-	return newBatcher(newReadFormat(level)), newBatcher(writeFormat{})
+
+	writes = newBatcher(writeFormat{})
+	writes.large = &batcher{format: writes.format, delay: writes.delay}
+	return newBatcher(newReadFormat(level)), writes
 }
 
 // batch is a set of calls that share a request.
@@ -64,6 +71,8 @@ type batch struct {
 	server int // index into Client.urls
 	cancel context.CancelFunc
 	full   chan struct{}
+
+	watchdog atomic.Pointer[watchdog] // nil until the batch is sent
 
 	// These fields are guarded by batcher.mu. Only callers changes after the batch has closed.
 	calls   []*batchedCall
@@ -119,33 +128,58 @@ func (rt *retrier) attemptInBatch(ctx context.Context) attemptResult {
 
 // joinBatch adds the call to a batch and waits for its result.
 func (rt *retrier) joinBatch(ctx context.Context, size int) attemptResult {
-	r, b := &rt.req, rt.req.batcher
 	result := attemptResult{batched: true}
 	result.resp.waitingSince = time.Now()
 
-	call := &batchedCall{request: *r, size: size, done: make(chan struct{})}
+	call := &batchedCall{request: rt.req, size: size, done: make(chan struct{})}
+	if size > largeCallBytes && call.batcher.large != nil {
+		call.batcher = call.batcher.large
+	}
+	b := call.batcher
 	b.join(rt.client, rt.server, call)
 
-	// The batch's watchdog enforces maxProgressLimit, so the call only has to enforce a shorter
-	// one.
-	limit := r.deadline.Sub(result.resp.waitingSince)
-	if r.progressLimit < maxProgressLimit {
-		limit = min(limit, r.progressLimit)
-	}
-	overdue := time.NewTimer(limit)
+	overdue := time.NewTimer(call.timeLeft(result.resp.waitingSince))
 	defer overdue.Stop()
 
-	select {
-	case <-overdue.C:
-		result.err, result.overdue = errAttemptTimeout, call
-	case <-ctx.Done():
-		result.resp.unsent = b.leave(call)
-		result.err = ctx.Err()
-	case <-call.done:
-		b.leave(call)
-		result.resp, result.err = call.resp, call.err
+	for {
+		select {
+		case <-overdue.C:
+			result.resp.waitingSince = call.lastProgress(result.resp.waitingSince)
+			if left := call.timeLeft(result.resp.waitingSince); left > 0 {
+				overdue.Reset(left)
+				continue
+			}
+			result.err, result.overdue = errAttemptTimeout, call
+		case <-ctx.Done():
+			result.resp.unsent = b.leave(call)
+			result.err = ctx.Err()
+		case <-call.done:
+			b.leave(call)
+			result.resp, result.err = call.resp, call.err
+		}
+		return result
 	}
-	return result
+}
+
+// timeLeft returns how much longer the call may wait for its batch without progress. The batch's
+// watchdog enforces maxProgressLimit, so the call only has to enforce a shorter one.
+func (call *batchedCall) timeLeft(waitingSince time.Time) time.Duration {
+	left := time.Until(call.deadline)
+	if call.progressLimit < maxProgressLimit {
+		left = min(left, call.progressLimit-time.Since(waitingSince))
+	}
+	return left
+}
+
+// lastProgress returns when the call's batch last made progress, or otherwise known. On a slow link, a
+// second copy would only compete with the batch. A small write is the exception, because it can
+// overtake the rest of its batch at little cost.
+func (call *batchedCall) lastProgress(known time.Time) time.Time {
+	w := call.batch.watchdog.Load()
+	if w == nil || (call.isWrite && call.size <= largeCallBytes) {
+		return known
+	}
+	return w.lastProgress()
 }
 
 // hedge continues the retry loop of a call whose batch is overdue. The server may only be slow, so
@@ -298,6 +332,7 @@ func (b *batcher) attempt(ctx context.Context, c *Client, shared *batch) {
 	r := b.format.combine(shared.calls)
 	r.transport = c.transport
 	r.progressLimit = maxProgressLimit
+	r.onStart = shared.watchdog.Store
 	for _, call := range shared.calls {
 		if call.deadline.After(r.deadline) {
 			r.deadline = call.deadline

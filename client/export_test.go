@@ -13,9 +13,9 @@ var DialFirst = dialFirst
 // release is called. waiting returns the number of calls in them.
 func (c *Client) HoldBatches() (waiting func() int, release func()) {
 	gate := make(chan struct{})
-	batchers := []*batcher{c.reads, c.writes}
+	batchers := []*batcher{c.reads, c.writes, c.writes.large}
+	c.writes.active.Store(minUrgentConcurrency)
 	for _, b := range batchers {
-		b.active.Store(minUrgentConcurrency)
 		b.previous = gate
 		b.delay = time.Hour
 	}

@@ -69,6 +69,7 @@ type request struct {
 	// Settings for the next attempt, updated by the retry loop.
 	progressLimit time.Duration     // how long the attempt may go without progress
 	transport     http.RoundTripper // Client.transport, or Client.unpooled to force a new connection
+	onStart       func(*watchdog)   // if set, is called when the attempt starts
 
 	// Used for batching.
 	batcher       *batcher // if nil, the request is always sent alone

@@ -134,7 +134,12 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 		w.progressLimit = max(r.progressLimit, r.progressLimitCap)
 	}
 
-	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, w.start(r.progressLimit)), server, r, w.progress)
+	trace := w.start(r.progressLimit)
+	if r.onStart != nil {
+		r.onStart(w)
+	}
+
+	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, trace), server, r, w.progress)
 	resp.delivery = w.stop()
 
 	switch {

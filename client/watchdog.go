@@ -103,6 +103,12 @@ func (w *watchdog) update(fn func()) {
 
 func (w *watchdog) progress() { w.update(func() {}) }
 
+func (w *watchdog) lastProgress() time.Time {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.waitingSince
+}
+
 // gotConn records the connection that the transport picked.
 func (w *watchdog) gotConn(info httptrace.GotConnInfo, reusedLimit time.Duration) {
 	c := info.Conn
