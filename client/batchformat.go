@@ -27,7 +27,12 @@ type readFormat struct {
 	// fit is how many values are expected to fit in a response. The node would omit any others, and
 	// their calls would need a second round trip.
 	fit atomic.Int32
+
+	largest atomic.Int64 // the size of the latest response's largest value
 }
+
+// largeResponseBytes is a little below the size from which a balancer needs a dedicated connection.
+const largeResponseBytes = 14 << 10
 
 func newReadFormat(level Consistency) *readFormat {
 	f := &readFormat{level: level}
@@ -61,6 +66,7 @@ func (f *readFormat) combine(calls []*batchedCall) request {
 			return
 		}
 
+		f.largest.Store(int64(len(it.Value)))
 		p := &pages[received]
 		p.items = append(items[received:received], pageItem(it))
 		received++
@@ -70,9 +76,13 @@ func (f *readFormat) combine(calls []*batchedCall) request {
 		}
 	}
 
+	path := "/kv/get?partial&consistency=" + string(f.level)
+	if int64(len(keys))*f.largest.Load() > largeResponseBytes {
+		path += "&large"
+	}
 	return request{
 		method:    http.MethodPost,
-		path:      "/kv/get?partial&consistency=" + string(f.level),
+		path:      path,
 		body:      string(kvbinary.AppendKeys(nil, keys)),
 		isBinary:  true,
 		wantsPage: true,

@@ -168,3 +168,26 @@ func TestCallsWorkWithoutBinaryForm(t *testing.T) {
 		t.Errorf("listed items (-binary +JSON):\n%s", diff)
 	}
 }
+
+func TestBatchOfReadsSaysIfLargeValuesAreLikely(t *testing.T) {
+	t.Parallel()
+	f := newBatchFixture(t, node.Config{})
+	callers, _ := f.readers(100, 20_000)
+	small, large := callers[0], callers[1]
+	hints := make(chan bool, 10)
+	db := f.clientAt(f.proxy(func(r *http.Request, _ string) action {
+		hints <- r.URL.Query().Has("large")
+		return forward
+	}))
+	_, release := db.HoldBatches()
+	release()
+
+	var got []bool
+	for _, read := range []caller{small, large, large, small, small} {
+		read(db)
+		got = append(got, <-hints)
+	}
+	if diff := cmp.Diff([]bool{false, false, true, true, false}, got); diff != "" {
+		t.Errorf("batches with ?large (-want +got):\n%s", diff)
+	}
+}

@@ -129,8 +129,7 @@ func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 		plainGet := string(head.Method) == fasthttp.MethodGet && head.Length == http1.Unframed
 		singleGet := p.endpoint == protocol.EndpointGet && p.pollWait == 0 && plainGet
 		smallGetMany := p.endpoint == protocol.EndpointGetMany && !body.isStreamed && body.size <= maxKeyReadBody
-		// The response to a client's batch is often too large for a mux, and it would be read twice.
-		p.isKeyRead = singleGet || (smallGetMany && !bytes.Contains(head.Target, []byte(protocol.ArgPartial)))
+		p.isKeyRead = singleGet || (smallGetMany && !bytes.Contains(head.Target, []byte(protocol.ArgLarge)))
 		return p
 	}
 
