@@ -47,6 +47,7 @@ func appendFlags(b []byte, flags ...bool) []byte {
 
 // A parser decodes a message that is in memory. After an error, its methods return zero values.
 type parser struct {
+	size int // of the whole message
 	rest []byte
 	err  error
 }
@@ -57,10 +58,21 @@ func (p *parser) fail(err error) {
 	}
 }
 
+// malformed fails with a reason and the offset of the next byte.
+func (p *parser) malformed(format string, args ...any) {
+	if p.err == nil {
+		p.fail(fmt.Errorf("%w: at byte %d: %s", ErrMalformed, p.size-len(p.rest), fmt.Sprintf(format, args...)))
+	}
+}
+
 func (p *parser) atMost(limit uint64) uint64 {
 	n, size := binary.Uvarint(p.rest)
-	if size <= 0 || n > limit {
-		p.fail(ErrMalformed)
+	switch {
+	case size <= 0:
+		p.malformed("want a number")
+		return 0
+	case n > limit:
+		p.malformed("got %d, want at most %d", n, limit)
 		return 0
 	}
 	p.rest = p.rest[size:]
@@ -88,7 +100,7 @@ func (p *parser) count(name string, limit int) int {
 func (p *parser) bytes() []byte {
 	n := p.number()
 	if n > uint64(len(p.rest)) {
-		p.fail(ErrMalformed)
+		p.malformed("want %d bytes, but only %d are left", n, len(p.rest))
 		return nil
 	}
 	data := p.rest[:n:n]
@@ -99,7 +111,7 @@ func (p *parser) bytes() []byte {
 // end returns the first error, or ErrMalformed if the message continues.
 func (p *parser) end() error {
 	if len(p.rest) > 0 {
-		p.fail(ErrMalformed)
+		p.malformed("want the end")
 	}
 	return p.err
 }

@@ -3,8 +3,10 @@ package kvbinary_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"math"
+	"strings"
 	"testing"
 	"testing/iotest"
 	"time"
@@ -115,6 +117,19 @@ func TestParsersLimitElements(t *testing.T) {
 	}
 	if _, err := kvbinary.ParseWrites([]byte(writes), 2, 6); !errors.Is(err, kvbinary.ErrTooMany) {
 		t.Errorf("too many operations in all: error = %v, want ErrTooMany", err)
+	}
+}
+
+func TestErrorSaysWhereRequestIsMalformed(t *testing.T) {
+	t.Parallel()
+	for body, want := range map[string]string{
+		"\x01\x01k\x01\x01\x09":      "at byte 5: got 9, want at most 6",
+		"\x01\x01k\x01\x01\x02\x03a": "at byte 7: want 3 bytes, but only 1 are left",
+		"\x01\x01k\x00\x01\x04":      "write number 1 must be a transaction",
+	} {
+		if _, err := kvbinary.ParseWrites([]byte(body), 10, 10); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: error = %v, want it to contain %q", body, err, want)
+		}
 	}
 }
 

@@ -24,7 +24,7 @@ func AppendKeys[T Bytes](b []byte, keys []T) []byte {
 
 // ParseKeys is the inverse of AppendKeys. The result aliases body.
 func ParseKeys(body []byte, maxKeys int) ([][]byte, error) {
-	p := parser{rest: body}
+	p := parser{size: len(body), rest: body}
 	keys := make([][]byte, p.count("keys", maxKeys))
 	for i := range keys {
 		keys[i] = p.bytes()

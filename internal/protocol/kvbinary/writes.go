@@ -78,7 +78,7 @@ func (op *Op[T]) append(b []byte) []byte {
 // ParseWrites is the inverse of AppendWrites. maxOps applies to all the writes together. The result
 // aliases body.
 func ParseWrites(body []byte, maxWrites, maxOps int) ([]Write[[]byte], error) {
-	p := parser{rest: body}
+	p := parser{size: len(body), rest: body}
 	writes := make([]Write[[]byte], p.count("writes", maxWrites))
 	ops := make([]Op[[]byte], 0, len(writes))
 	for i := range writes {
@@ -94,7 +94,7 @@ func ParseWrites(body []byte, maxWrites, maxOps int) ([]Write[[]byte], error) {
 
 		isPlain := len(w.Ops) == 1 && (w.Ops[0].Kind == Put || w.Ops[0].Kind == Delete)
 		if !w.IsTxn && !isPlain {
-			p.fail(ErrMalformed)
+			p.malformed("write number %d must be a transaction, or a single put or delete", i+1)
 		}
 	}
 
@@ -149,7 +149,7 @@ func AppendResults(b []byte, results []Result) []byte {
 // ParseResults is the inverse of AppendResults. It fails unless there are exactly n results. They
 // alias body.
 func ParseResults(body []byte, n int) ([]Result, error) {
-	p := parser{rest: body}
+	p := parser{size: len(body), rest: body}
 	if p.number() != uint64(n) {
 		return nil, ErrMalformed
 	}
@@ -163,7 +163,7 @@ func ParseResults(body []byte, n int) ([]Result, error) {
 		r.ETag = p.number()
 		r.Body = p.bytes()
 		if r.Status < 200 {
-			p.fail(ErrMalformed)
+			p.malformed("result number %d has the status %d", i+1, r.Status)
 		}
 	}
 

@@ -105,7 +105,7 @@ func convertChange(op *kvbinary.Op[[]byte]) (kv.Change, error) {
 	c := kv.Change{Kind: changeKinds[op.Kind], Key: op.Key, Value: op.Value, Delta: op.By, TTL: uint64(op.TTL)}
 	switch {
 	case op.Kind == kvbinary.DeletePrefix && len(op.Key) == 0:
-		return c, errEmptyPrefix
+		return c, badInput("prefix", "it is empty, which matches every key; use operation %d if you mean to delete them all", kvbinary.DeleteAll)
 	case op.Kind == kvbinary.Touch:
 		return c, txn.CheckTTL(op.TTL)
 	}
