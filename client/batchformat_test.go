@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -103,16 +104,44 @@ func (f *batchFixture) readers(sizes ...int) (callers []caller, want []string) {
 func TestLargeValuesOfSimilarSizeAreReadInOneRoundTrip(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
-	callers, want := f.readers(100_000, 101_000, 120_000, 99_000)
+	callers, want := f.readers(slices.Repeat([]int{30_000, 31_000, 32_000}, 5)...)
 
 	wantResults(t, sendBatch(t, f.client(forward), callers...), want...)
 	f.wantAlone(0)
 }
 
+func TestKeyIsReadAloneWhileItsValueIsLarge(t *testing.T) {
+	t.Parallel()
+	f := newBatchFixture(t, node.Config{})
+	callers, _ := f.readers(100_000)
+	var requests []string
+	var mu sync.Mutex
+	db := f.clientAt(f.proxy(func(r *http.Request, _ string) action {
+		mu.Lock()
+		defer mu.Unlock()
+		requests = append(requests, map[bool]string{true: "batch", false: "alone"}[isBatch(r)])
+		return forward
+	}))
+	_, release := db.HoldBatches()
+	release()
+
+	callers[0](db)
+	callers[0](db)
+	f.readers(10)
+	callers[0](db)
+	callers[0](db)
+
+	mu.Lock()
+	defer mu.Unlock()
+	if diff := cmp.Diff([]string{"batch", "alone", "alone", "alone", "batch"}, requests); diff != "" {
+		t.Errorf("requests (-want +got):\n%s", diff)
+	}
+}
+
 func TestBatchesOfReadsShrinkUntilValuesFit(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
-	callers, want := f.readers(slices.Repeat([]int{100_000}, 40)...)
+	callers, want := f.readers(slices.Repeat([]int{30_000}, 40)...)
 	db := f.client(forward)
 	wantResults(t, sendBatch(t, db, callers...), want...)
 	harness.Until(t, "the client to learn the size", func() bool { return db.ReadsPerBatch() < len(callers) })

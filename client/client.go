@@ -99,6 +99,7 @@ type Client struct {
 	rotation    rotation
 	pool        *seriesPool
 	lastStreak  atomic.Pointer[streak] // set by Lock.Release
+	largeKeys   largeKeys
 
 	// The batchers are nil with a custom transport, which may depend on each call's context.
 	reads, writes *batcher

@@ -23,8 +23,8 @@ func checkBinaryFormPasses(c *harness.Cluster, frontend string) {
 
 	keys := string(kvbinary.AppendKeys(nil, []string{"binary"}))
 	for name, resp := range map[string]harness.Response{
-		"batch of reads": c.Do(http.MethodPost, "http://"+frontend+"/kv/get?partial", keys, contentType),
-		"list":           c.Do(http.MethodGet, "http://"+frontend+"/kv?prefix=binary", "", "Accept: "+kvbinary.MediaType),
+		"get many": c.Do(http.MethodPost, "http://"+frontend+"/kv/get", keys, contentType),
+		"list":     c.Do(http.MethodGet, "http://"+frontend+"/kv?prefix=binary", "", "Accept: "+kvbinary.MediaType),
 	} {
 		var got string
 		_, err := kvbinary.ReadPage(strings.NewReader(resp.Body), func(it kvbinary.Item[string]) { got = it.Value })

@@ -83,7 +83,7 @@ var rows = []row{
 	{"get many", reads, list(req("POST /kv/get").with(threeKeys), 0, 3)},
 	{"get many, 1 MB", reads | slow, list(req("POST /kv/get").with(allListKeys()), 0, 1000)},
 	{"get many, partial", reads, list(req("POST /kv/get?partial").with(threeKeys), 0, 3)},
-	{"get many, binary", reads, binaryPage(req("POST /kv/get?partial&large", sendsBinary).with(binaryKeys("medium", "large", "small")), small, medium)},
+	{"get many, binary", reads, binaryPage(req("POST /kv/get?partial&large", sendsBinary).with(binaryKeys("list/0000", "large", "small")), small, listValue(0))},
 	{"list, binary", reads, binaryPage(req("GET /kv?prefix=list/&limit=2", acceptsBinary), listValue(0), listValue(1))},
 	{"get many, chunked", reads, list(req("POST /kv/get").with(threeKeys).as(chunked), 0, 3)},
 	{"get many, max_staleness", reads, list(req("POST /kv/get?consistency=eventual&max_staleness=500ms").with(threeKeys), 0, 3)},

@@ -10,6 +10,10 @@ import (
 	"time"
 )
 
+// MaxPartialValue is the size of the largest value that a partial read returns. On a slow link, larger
+// ones each need a connection of their own to get their share of it.
+const MaxPartialValue = 32 << 10
+
 // KeyOverhead is the most bytes that AppendKeys adds to each key.
 const KeyOverhead = maxLengthBytes
 

@@ -129,9 +129,9 @@ func TestPartialReadLimitsDelayOfSmallestValue(t *testing.T) {
 	}{
 		"missing keys":          {repeat(3, 0), result{3, 1000}},
 		"similar documents":     {repeat(64, 16<<10), result{32, 24}},
-		"too much in all":       {repeat(64, 128<<10), result{4, 3}},
-		"one enormous value":    {[]int{1 << 20}, result{0, 0}},
-		"small beside large":    {append(repeat(7, 65<<10), 10), result{5, 3}},
+		"too much in all":       {repeat(64, 32<<10), result{16, 12}},
+		"one value too large":   {[]int{32<<10 + 1}, result{0, 0}},
+		"small beside large":    {append(repeat(31, 17<<10), 10), result{17, 12}},
 		"small beside enormous": {append(repeat(20, 10), 1<<20), result{20, 1000}},
 	} {
 		var items []engine.Item

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -11,12 +12,11 @@ import (
 const (
 	smallValueBytes = 1 << 10   // values up to this size never count as delaying the others
 	maxDelayBytes   = 256 << 10 // about 2 s at 1 Mbit/s
-	maxJSONValue    = 32 << 10
 	maxBinaryBytes  = 2 * maxDelayBytes
 )
 
 // omitLargeValues removes the items that would delay the rest of a partial read in JSON. Small values
-// are always kept, and others up to maxJSONValue share maxDelayBytes.
+// are always kept, and others up to kvbinary.MaxPartialValue share maxDelayBytes.
 func omitLargeValues(items []engine.Item) []engine.Item {
 	budget := maxDelayBytes
 	return slices.DeleteFunc(items, func(it engine.Item) bool {
@@ -24,7 +24,7 @@ func omitLargeValues(items []engine.Item) []engine.Item {
 		if size <= smallValueBytes {
 			return false
 		}
-		if size > min(maxJSONValue, budget) {
+		if size > min(kvbinary.MaxPartialValue, budget) {
 			return true
 		}
 		budget -= size
@@ -46,8 +46,8 @@ func smallestFirst(items []engine.Item) (kept []engine.Item, fit int) {
 	var count, total, delay int
 	for _, it := range items {
 		size := len(it.Value)
-		if size > maxDelayBytes {
-			break // a value this large gains nothing from sharing a request
+		if size > kvbinary.MaxPartialValue {
+			break
 		}
 
 		count++
@@ -63,5 +63,5 @@ func smallestFirst(items []engine.Item) (kept []engine.Item, fit int) {
 
 	// Leave a margin, because the next values will differ.
 	used := max(float64(total)/maxBinaryBytes, float64(delay)/maxDelayBytes)
-	return kept, max(2, int(min(0.75*float64(count)/used, engine.MaxReadKeys)))
+	return kept, int(min(0.75*float64(count)/used, engine.MaxReadKeys))
 }
