@@ -104,7 +104,7 @@ func (f *batchFixture) readers(sizes ...int) (callers []caller, want []string) {
 func TestLargeValuesOfSimilarSizeAreReadInOneRoundTrip(t *testing.T) {
 	t.Parallel()
 	f := newBatchFixture(t, node.Config{})
-	callers, want := f.readers(slices.Repeat([]int{30_000, 31_000, 32_000}, 5)...)
+	callers, want := f.readers(30_000, 31_000, 32_000, 20_000)
 
 	wantResults(t, sendBatch(t, f.client(forward), callers...), want...)
 	f.wantAlone(0)

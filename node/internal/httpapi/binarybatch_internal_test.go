@@ -128,10 +128,10 @@ func TestPartialReadLimitsDelayOfSmallestValue(t *testing.T) {
 		want  result
 	}{
 		"missing keys":          {repeat(3, 0), result{3, 1000}},
-		"similar documents":     {repeat(64, 16<<10), result{32, 24}},
-		"too much in all":       {repeat(64, 32<<10), result{16, 12}},
+		"similar documents":     {repeat(64, 16<<10), result{16, 12}},
+		"too much in all":       {repeat(64, 32<<10), result{8, 6}},
 		"one value too large":   {[]int{32<<10 + 1}, result{0, 0}},
-		"small beside large":    {append(repeat(31, 17<<10), 10), result{17, 12}},
+		"small beside large":    {append(repeat(31, 17<<10), 10), result{16, 11}},
 		"small beside enormous": {append(repeat(20, 10), 1<<20), result{20, 1000}},
 	} {
 		var items []engine.Item
@@ -139,7 +139,9 @@ func TestPartialReadLimitsDelayOfSmallestValue(t *testing.T) {
 			items = append(items, engine.Item{Value: make([]byte, size)})
 		}
 
-		kept, fit := smallestFirst(items)
+		sortBySize(items)
+		fit := estimateFit(items)
+		kept := omitLargeValues(items)
 		if got := (result{len(kept), fit}); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
 		}

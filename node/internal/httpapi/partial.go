@@ -12,10 +12,10 @@ import (
 const (
 	smallValueBytes = 1 << 10   // values up to this size never count as delaying the others
 	maxDelayBytes   = 256 << 10 // about 2 s at 1 Mbit/s
-	maxBinaryBytes  = 2 * maxDelayBytes
+
 )
 
-// omitLargeValues removes the items that would delay the rest of a partial read in JSON. Small values
+// omitLargeValues removes the items that would delay the rest of a partial read. Small values
 // are always kept, and others up to kvbinary.MaxPartialValue share maxDelayBytes.
 func omitLargeValues(items []engine.Item) []engine.Item {
 	budget := maxDelayBytes
@@ -32,36 +32,25 @@ func omitLargeValues(items []engine.Item) []engine.Item {
 	})
 }
 
-// smallestFirst is like omitLargeValues for the binary form, and also returns kvbinary.Header.Fit.
-// items must not be empty.
-//
-// A client uses each item as it arrives, so in this order none waits for a larger one. A proxy may
-// buffer the response, however, and then the smallest waits for them all. Sent alone, it would have
-// shared the link with the others until each had received as much as it needs itself, so only the
-// rest of each value counts towards maxDelayBytes.
-func smallestFirst(items []engine.Item) (kept []engine.Item, fit int) {
+// sortBySize puts the smallest values first. A client of the binary form uses each item as it arrives,
+// so then none waits for a larger one.
+func sortBySize(items []engine.Item) {
 	slices.SortFunc(items, func(a, b engine.Item) int { return cmp.Compare(len(a.Value), len(b.Value)) })
-	free := max(len(items[0].Value), smallValueBytes)
+}
 
-	var count, total, delay int
+// estimateFit returns kvbinary.Header.Fit for a partial read of items. It leaves a margin, because the
+// next values will differ.
+func estimateFit(items []engine.Item) int {
+	var count, delay int
 	for _, it := range items {
 		size := len(it.Value)
 		if size > kvbinary.MaxPartialValue {
-			break
+			continue // a smaller batch would omit it too
 		}
-
 		count++
-		total += size
-		delay += max(size-free, 0)
-		if total <= maxBinaryBytes && delay <= maxDelayBytes {
-			kept = items[:count]
+		if size > smallValueBytes {
+			delay += size
 		}
 	}
-	if count == 0 {
-		return nil, 0
-	}
-
-	// Leave a margin, because the next values will differ.
-	used := max(float64(total)/maxBinaryBytes, float64(delay)/maxDelayBytes)
-	return kept, int(min(0.75*float64(count)/used, engine.MaxReadKeys))
+	return min(count*(maxDelayBytes*3/4)/max(delay, 1), engine.MaxReadKeys)
 }
