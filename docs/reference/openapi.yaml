@@ -263,7 +263,6 @@ paths:
         - $ref: "#/components/parameters/ConsistencyHeader"
         - $ref: "#/components/parameters/MaxStalenessHeader"
         - $ref: "#/components/parameters/MinIndex"
-        - $ref: "#/components/parameters/Large"
       requestBody:
         required: true
         content:
@@ -384,12 +383,6 @@ components:
       name: partial
       in: query
       description: Omits keys that are invalid or forbidden or have large values, instead of failing or delaying the request.
-      allowEmptyValue: true
-      schema: {$ref: "#/components/schemas/Flag"}
-    Large:
-      name: large
-      in: query
-      description: A hint that the values exceed 16 KiB in all, which saves the balancer a round trip.
       allowEmptyValue: true
       schema: {$ref: "#/components/schemas/Flag"}
     Wait:

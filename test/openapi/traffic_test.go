@@ -153,7 +153,7 @@ func checkReads(c *checker) {
 	}
 
 	c.valid(200, req("GET /kv/a%2Fbinary", ""))
-	c.valid(200, req("POST /kv/get?partial=true&large=true", `{"keys":["a/binary","missing"],"keys_base64":["YS//"]}`))
+	c.valid(200, req("POST /kv/get?partial=true", `{"keys":["a/binary","missing"],"keys_base64":["YS//"]}`))
 }
 
 func checkLists(c *checker) {
