@@ -258,6 +258,11 @@ func TestButtonExplainsFrozenLauncher(t *testing.T) {
 
 	up.Signal(syscall.SIGSTOP)
 	defer up.Signal(syscall.SIGCONT)
+	// Its other threads keep answering until the one that receives the signal is scheduled.
+	if _, err := syscall.Wait4(up.PID(), nil, syscall.WUNTRACED, nil); err != nil {
+		t.Fatal(err)
+	}
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
