@@ -57,12 +57,12 @@ func follow(n *node.Node, r *http.Request, send func(message string) error) {
 
 	for {
 		beat, stop := context.WithTimeout(ctx, heartbeat)
-		n.Watch(beat, func(tx *node.Tx) error {
+		err := n.Watch(beat, func(tx *node.Tx) error {
 			value, _ := tx.Get(r.PathValue("key"))
 			return send(n.Name() + " " + value)
 		})
 		stop()
-		if !errors.Is(beat.Err(), context.DeadlineExceeded) {
+		if !errors.Is(err, context.DeadlineExceeded) {
 			return
 		}
 	}
