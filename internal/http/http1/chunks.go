@@ -99,6 +99,7 @@ func (r *ChunkReader) decodeBuffered(p []byte) (total int) {
 			r.countData(n)
 			used += n
 			total += n
+			used += r.skipBoundary(in[used:])
 			continue
 		}
 
@@ -112,6 +113,32 @@ func (r *ChunkReader) decodeBuffered(p []byte) (total int) {
 
 	_, _ = r.From.Discard(used) // cannot fail
 	return total
+}
+
+// skipBoundary consumes the usual framing between two small chunks in one step, and returns its length.
+// That is CRLF, a size of up to four digits, and CRLF. For anything else, it returns 0 and leaves the
+// decision to next.
+func (r *ChunkReader) skipBoundary(in []byte) int {
+	const longest = len("\r\nffff\r\n")
+	if r.state != wantDataEnd || len(in) < longest || string(in[:2]) != "\r\n" {
+		return 0
+	}
+
+	size, end := 0, 2
+	for ; end < longest-2; end++ {
+		digit := hexDigit(in[end])
+		if digit < 0 {
+			break
+		}
+		size = size<<4 | digit
+	}
+	if size == 0 || string(in[end:end+2]) != "\r\n" {
+		return 0
+	}
+
+	r.state, r.remaining = wantData, size
+	r.overhead += end + 2 // stays within maxOverhead, since countData has just credited more
+	return end + 2
 }
 
 // countData records that n bytes of the current chunk have been read.

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"net/http/httputil"
 	"os"
@@ -92,14 +93,64 @@ func TestChunkReaderAcceptsOnlyValidEncoding(t *testing.T) {
 	}
 }
 
+// checkDecodesAtOnce checks that the result does not depend on whether in arrives byte by byte or all at once.
+func checkDecodesAtOnce(t *testing.T, in string) {
+	t.Helper()
+	want, wantRest, wantErr := decode(in)
+
+	from := bufio.NewReaderSize(strings.NewReader(in), len(in))
+	got, err := io.ReadAll(&http1.ChunkReader{From: from})
+	rest, _ := io.ReadAll(from) // a strings.Reader cannot fail
+	if !errors.Is(err, wantErr) {
+		t.Fatalf("decoding %.60q at once: error = %v, want %v", in, err, wantErr)
+	}
+	if string(got) != want {
+		t.Fatalf("decoding %.60q at once: body = %.60q, want %.60q", in, got, want)
+	}
+	if string(rest) != wantRest {
+		t.Fatalf("decoding %.60q at once: unread = %.60q, want %.60q", in, rest, wantRest)
+	}
+}
+
+func TestChunkReaderTreatsBufferedBoundariesLikeAnyOther(t *testing.T) {
+	const data, end = "0123456789", "\r\n0\r\n\r\nnext"
+
+	// Replace, insert and remove each byte of the framing between two chunks.
+	for _, size := range []string{"a", "0A", "00a", "000a", "0000a"} {
+		boundary := "\r\n" + size + "\r\n"
+		for i := range len(boundary) {
+			before := "1\r\nx" + boundary[:i]
+			checkDecodesAtOnce(t, before+boundary[i+1:]+data+end)
+			for c := range 256 {
+				changed := before + string([]byte{byte(c)})
+				checkDecodesAtOnce(t, changed+boundary[i+1:]+data+end)
+				checkDecodesAtOnce(t, changed+boundary[i:]+data+end)
+			}
+		}
+	}
+
+	// Data can look like framing, also where a read ends.
+	for size := 490; size < 530; size++ {
+		checkDecodesAtOnce(t, fmt.Sprintf("%x\r\n", size+10)+strings.Repeat("x", size)+"\r\n1\r\nyyyyy"+end)
+	}
+
+	// A boundary counts against the limit on overhead.
+	for padding := 240; padding < 260; padding++ {
+		first := "1;" + strings.Repeat("a", 16<<10-4) + "\r\nx"
+		checkDecodesAtOnce(t, first+"\r\n1\r\ny\r\n1;"+strings.Repeat("a", padding)+"\r\nz"+end)
+	}
+}
+
 // FuzzChunks checks that ChunkReader agrees with the standard library on any body that both accept,
-// and that it can decode ChunkWriter's output.
+// that it does not matter how the body arrives, and that it can decode ChunkWriter's output.
 func FuzzChunks(f *testing.F) {
 	for _, in := range validChunks {
 		f.Add(in)
 	}
 
 	f.Fuzz(func(t *testing.T, in string) {
+		checkDecodesAtOnce(t, in)
+
 		got, _, err := decode(in)
 		want, stdErr := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
 		if err == nil && stdErr == nil && got != string(want) {
