@@ -47,6 +47,8 @@ type testServer struct {
 	wantsBody func(*httpserver.Exchange) bool
 	tls       *tls.Config
 	tlsOnly   bool
+
+	beforeWrite func([]byte) error // see hookedListener
 }
 
 // smallBufferListener keeps the kernel's send buffer below bigBytes. It configures each connection
@@ -79,8 +81,13 @@ func startServer(t testing.TB, l httpserver.Limits, configure ...func(*testServe
 	for _, f := range configure {
 		f(s)
 	}
+
+	var listener net.Listener = smallBufferListener{ln}
+	if s.beforeWrite != nil {
+		listener = hookedListener{smallBufferListener{ln}, s.beforeWrite}
+	}
 	config := httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}
-	s.Server = httpserver.New(smallBufferListener{ln}, config, testLog(t))
+	s.Server = httpserver.New(listener, config, testLog(t))
 
 	go func() { s.serveErr <- s.Serve((*testHandler)(s)) }()
 	t.Cleanup(func() {

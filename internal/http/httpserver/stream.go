@@ -1,6 +1,7 @@
 package httpserver
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"net/http"
@@ -46,13 +47,14 @@ type streamedBody struct {
 	length   int // in bytes, or http1.Chunked if unknown
 	out      io.Writer
 	sent     int
-	detached bool // see ErrDetach
+	err      error // from a failed write to out, which may have left part of a chunk behind
+	detached bool  // see ErrDetach
 }
 
 // copyTo writes the whole body to out.
 func (b *streamedBody) copyTo(out io.Writer) error {
 	b.out = out
-	if err := b.write(b); err != nil {
+	if err := cmp.Or(b.write(b), b.err); err != nil {
 		return err
 	}
 	if b.sent < b.length {
@@ -67,8 +69,13 @@ func (b *streamedBody) Write(p []byte) (int, error) {
 	if b.length >= 0 && b.sent+len(p) > b.length {
 		return 0, http.ErrContentLength
 	}
+	if b.err != nil {
+		return 0, b.err
+	}
+
 	n, err := b.out.Write(p)
 	b.sent += n
+	b.err = err
 	return n, err
 }
 
@@ -76,12 +83,14 @@ func (*streamedBody) SupportsBodyWriteTo() bool { return true }
 
 func (*streamedBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
 
-// WriteTo bypasses fasthttp's writer if the length is known. That writer flushes chunked bodies
-// immediately but buffers all others.
-func (b *streamedBody) WriteTo(w io.Writer) (int64, error) {
-	if b.length >= 0 {
-		w = b.exchange.conn
+// WriteTo bypasses fasthttp's writer, which would buffer a body of known length, and take up to three
+// system calls for a large chunk. fasthttp has flushed the headers by now, and adds the final chunk.
+func (b *streamedBody) WriteTo(io.Writer) (int64, error) {
+	var w io.Writer = b.exchange.conn
+	if b.length < 0 {
+		w = &http1.ChunkWriter{To: w}
 	}
+
 	err := b.copyTo(w)
 	if err == ErrDetach { // like any error, it makes fasthttp give up the connection without another byte
 		b.detach(!b.exchange.Response.ConnectionClose())
