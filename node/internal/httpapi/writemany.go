@@ -89,7 +89,11 @@ func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
 // commitItems executes the valid writes on the leader, using as few log entries as possible. It
 // stops early if the batch is bound to fail as a whole.
 func (a *API) commitItems(items []*batchItem) {
-	writes := a.node.NewBatch()
+	writes, ok := a.writesPool.Get().(*engine.Batch)
+	if !ok {
+		writes = a.node.NewBatch()
+	}
+
 	pending := make([]*batchItem, 0, len(items))
 	flush := func() error {
 		for i, outcome := range writes.Do(context.Background()) {
@@ -122,6 +126,10 @@ func (a *API) commitItems(items []*batchItem) {
 		}
 	}
 	_ = flush() // the error is recorded in the items
+
+	// Growing a new buffer for each batch of documents would take up to 8% of the leader's CPU time.
+	// This is not deferred, because a panic could leave writes in the batch.
+	a.writesPool.Put(writes)
 }
 
 // lostLeadership reports whether commitItems failed because this node has lost its leadership or is

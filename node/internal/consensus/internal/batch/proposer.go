@@ -38,8 +38,9 @@ const (
 	maxQueued = 16384
 	// maxPendingBytes limits the total size of queued and in-flight proposals.
 	maxPendingBytes = 64 << 20
-	// maxPooledBytes is the size of the largest buffer that we reuse.
-	maxPooledBytes = 64 << 10
+	// maxPooledBytes is the size of the largest buffer that we reuse. It covers a full batch from the
+	// Go client, along with the spare capacity that append leaves.
+	maxPooledBytes = 256 << 10
 )
 
 // A proposal holds commands that were proposed together. They are already encoded, so the caller is
