@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/iotest"
+	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/client"
@@ -88,6 +90,49 @@ func TestBatchesOfWritesFitInWhatHAProxyCanRetry(t *testing.T) {
 	if size := largest.Load(); size != 0 {
 		t.Errorf("a batch had %d bytes, want at most 110,000", size)
 	}
+}
+
+// Values are not all that takes room in a batch.
+func TestEveryPartOfWriteCountsTowardsSizeOfBatch(t *testing.T) {
+	long := strings.Repeat("x", 850)
+	for name, ops := range map[string][]client.Op{
+		"idempotency keys": {client.Put("a", long[:810], 0)},
+		"keys":             {client.Delete(long)},
+		"operations":       {client.IfAbsent("a"), client.Put("a", long, 0)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T) {
+				db, _ := batchingClient(t, 0, func(r *http.Request) (*http.Response, error) {
+					if r.ContentLength > 110_000 {
+						t.Errorf("a batch had %d bytes, want at most 110,000", r.ContentLength)
+					}
+					return serveAfter(r, roundTripTime)
+				})
+				_, release := db.HoldBatches()
+
+				var wg sync.WaitGroup
+				for range 200 {
+					wg.Go(func() { writer(t.Context(), ops...)(db) })
+				}
+				synctest.Wait()
+				release()
+				wg.Wait()
+			})
+		})
+	}
+}
+
+func TestClaimedContentLengthReservesLittleMemory(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		db, _ := batchingClient(t, 0, func(*http.Request) (*http.Response, error) {
+			body := io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))
+			return &http.Response{StatusCode: http.StatusOK, ContentLength: 1 << 60, Body: body}, nil
+		})
+
+		if got := getter(t.Context(), "a")(db); got != "unavailable" {
+			t.Errorf("result = %q, want unavailable", got)
+		}
+	})
 }
 
 // readers stores a value of each size, and returns a caller that reads it along with its result.

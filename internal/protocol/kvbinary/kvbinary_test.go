@@ -2,10 +2,12 @@ package kvbinary_test
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -117,6 +119,35 @@ func TestParsersLimitElements(t *testing.T) {
 	}
 	if _, err := kvbinary.ParseWrites([]byte(writes), 2, 6); !errors.Is(err, kvbinary.ErrTooMany) {
 		t.Errorf("too many operations in all: error = %v, want ErrTooMany", err)
+	}
+}
+
+// This test counts the whole process's allocations, so it must not run in parallel.
+func TestClaimedLengthsReserveLittleMemory(t *testing.T) {
+	for _, claim := range []uint64{1 << 24, 1 << 30, 1 << 63} {
+		number := binary.AppendUvarint(nil, claim)
+		for name, parse := range map[string]func() error{
+			"number of keys": func() error {
+				_, err := kvbinary.ParseKeys(number, 1<<24)
+				return err
+			},
+			"length of a page's cursor": func() error {
+				_, _, err := readPage(bytes.NewReader(append([]byte{0}, number...)))
+				return err
+			},
+		} {
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			err := parse()
+			runtime.ReadMemStats(&after)
+
+			if !errors.Is(err, kvbinary.ErrMalformed) {
+				t.Errorf("%s is %d: error = %v, want ErrMalformed", name, claim, err)
+			}
+			if allocated := after.TotalAlloc - before.TotalAlloc; allocated > 8<<20 {
+				t.Errorf("%s is %d: allocated %d bytes, want at most 8 MiB", name, claim, allocated)
+			}
+		}
 	}
 }
 

@@ -1,12 +1,15 @@
 package httpapi_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/protocol/kvbinary"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/google/go-cmp/cmp"
 )
 
@@ -40,6 +43,64 @@ func TestMalformedBinaryBatchWritesNothing(t *testing.T) {
 		wantHeader(t, name, resp, "Dengine-Outcome", "not-applied")
 	}
 	wantStatus(t, "GET after the batches", c.Do("GET", "/kv/a", ""), 404)
+}
+
+type binaryOp = kvbinary.Op[string]
+
+func binaryTxn(idempotencyKey string, ops ...binaryOp) kvbinary.Write[string] {
+	return kvbinary.Write[string]{IdempotencyKey: idempotencyKey, IsTxn: true, Ops: ops}
+}
+
+func TestBinaryBatchIsLimitedAsAWhole(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t)
+
+	for name, ops := range map[string][]binaryOp{
+		"bytes":      {{Kind: kvbinary.Put, Key: "a", Value: strings.Repeat("x", 600_000)}},
+		"operations": slices.Repeat([]binaryOp{{Kind: kvbinary.If, Key: "a"}}, httpapi.MaxTxnElements/2+1),
+	} {
+		body := kvbinary.AppendWrites(nil, []kvbinary.Write[string]{binaryTxn("1", ops...), binaryTxn("2", ops...)})
+		wantStatus(t, "too many "+name, c.Do("POST", "/kv/batch", string(body), sendsBinary), 413)
+	}
+}
+
+func TestBinaryBatchChecksPermissionsOfEachWrite(t *testing.T) {
+	t.Parallel()
+	c, secrets := startWithTokens(t, "app read:r/ write:w/", "reader read:")
+	put := func(key string) binaryOp { return binaryOp{Kind: kvbinary.Put, Key: key} }
+	writes := []kvbinary.Write[string]{
+		{IdempotencyKey: "allowed-put", Ops: []binaryOp{put("w/put")}},
+		{IdempotencyKey: "put", Ops: []binaryOp{put("r/a")}},
+		{IdempotencyKey: "delete", Ops: []binaryOp{{Kind: kvbinary.Delete, Key: "r/a"}}},
+		binaryTxn("condition", binaryOp{Kind: kvbinary.If, Key: "w/a"}, put("w/a")),
+		binaryTxn("second-put", put("w/a"), put("r/a")),
+		binaryTxn("add", binaryOp{Kind: kvbinary.Add, Key: "w/a", By: 1}), // its result reveals the value
+		binaryTxn("touch", binaryOp{Kind: kvbinary.Touch, Key: "r/a", TTL: time.Hour}),
+		binaryTxn("wider-prefix", binaryOp{Kind: kvbinary.DeletePrefix, Key: "w"}),
+		binaryTxn("delete-all", binaryOp{Kind: kvbinary.DeleteAll}),
+		binaryTxn("allowed-txn", binaryOp{Kind: kvbinary.If, Key: "r/a"}, put("w/txn")),
+	}
+
+	resp := c.Do("POST", "/kv/batch", string(kvbinary.AppendWrites(nil, writes)), sendsBinary, "Authorization: Bearer "+secrets[0])
+	results, err := kvbinary.ParseResults([]byte(resp.Body), len(writes))
+	if err != nil {
+		t.Fatalf("parse %q: %v", resp.Body, err)
+	}
+	for i, w := range writes {
+		want := 403
+		if strings.HasPrefix(w.IdempotencyKey, "allowed") {
+			want = 200
+		}
+		if results[i].Status != want {
+			t.Errorf("%s: status = %d, want %d", w.IdempotencyKey, results[i].Status, want)
+		}
+	}
+
+	var stored jsonPage
+	decodeOK(t, c.Do("GET", "/kv", "", "Authorization: Bearer "+secrets[1]), &stored)
+	if got, want := stored.keys(), "w/put w/txn"; got != want {
+		t.Errorf("stored keys = %q, want %q", got, want)
+	}
 }
 
 func TestBinaryReadChecksPermissions(t *testing.T) {

@@ -14,6 +14,8 @@ const (
 
 	JSONType   = jsonType
 	BinaryType = binaryType
+
+	MaxTxnElements = maxTxnElements
 )
 
 var AppendValueJSON = appendValueJSON
@@ -23,6 +25,16 @@ func (a *API) Server() *httpserver.Server { return a.server }
 
 // LongPolls returns the number of suspended long polls.
 func (a *API) LongPolls() int64 { return a.longPolls.Used() }
+
+// ShareList stands in for a long poll that is slow to send the JSON list of r.
+func (a *API) ShareList(r engine.Range) (body func() string, release func()) {
+	l, release := a.lists.acquire(r, false)
+	return func() string {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return string(l.resp.Body)
+	}, release
+}
 
 // ResponseCounts returns the response counters, indexed by class and the first digit of the status.
 func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {

@@ -84,6 +84,24 @@ func TestLongPollIgnoresUnrelatedWrites(t *testing.T) {
 	}
 }
 
+// Polls for the same list share a response, so it must outlive the request that built it.
+func TestSharedListIsNotOverwrittenByLaterRequests(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartSingleWithClient(t)
+	c.Write("a", strings.Repeat("a", 20_000))
+	c.Write("z", strings.Repeat("z", 20_000))
+	sharedBody, release := c.API.ShareList(engine.Range{Limit: 1})
+	defer release()
+
+	for range 10 { // a pool may drop what it is given
+		want := c.Do("GET", "/kv?wait=25s&limit=1", "").Body
+		wantStatus(t, "list of the same size", c.Do("GET", "/kv?limit=1&reverse", ""), 200)
+		if got := strings.TrimSpace(sharedBody()); got != want {
+			t.Fatalf("shared response = %.50s, want %.50s", got, want)
+		}
+	}
+}
+
 func TestLongPollEndsOnTimeoutOrDisconnectOrShutdown(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartSingleWithClient(t)
