@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync/atomic"
+	"time"
 	"unsafe"
 
 	"github.com/dengine/dengine/internal/protocol/kvbinary"
@@ -34,6 +35,11 @@ type readFormat struct {
 // largeResponseBytes is a little below the size from which a balancer needs a dedicated connection.
 const largeResponseBytes = 14 << 10
 
+// If a large value arrives more than maxTransferTime after a batch's first item, the remaining keys are
+// read alone. On a slow link, a batch gets no larger a share than a single call, and an omitted key is
+// only noticed at its end.
+const maxTransferTime = 200 * time.Millisecond
+
 func newReadFormat(level Consistency) *readFormat {
 	f := &readFormat{level: level}
 	f.fit.Store(maxBatchCalls)
@@ -60,12 +66,16 @@ func (f *readFormat) combine(calls []*batchedCall) request {
 	pages := make([]page, len(keys))
 	items := make([]pageItem, len(keys))
 	received := 0
+	var firstArrival time.Time
 	onItem := func(it kvbinary.Item[string]) {
 		first := waiting[it.Key]
 		if first == nil || first.finished {
 			return
 		}
 
+		if received == 0 {
+			firstArrival = time.Now()
+		}
 		f.largest.Store(int64(len(it.Value)))
 		p := &pages[received]
 		p.items = append(items[received:received], pageItem(it))
@@ -73,6 +83,12 @@ func (f *readFormat) combine(calls []*batchedCall) request {
 		for call := first; call != nil; call = call.sameKey {
 			call.resp = response{status: http.StatusOK, page: p}
 			call.finish()
+		}
+
+		if len(it.Value) > largeCallBytes && time.Since(firstArrival) > maxTransferTime {
+			for _, call := range calls {
+				call.finish()
+			}
 		}
 	}
 

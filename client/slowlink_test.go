@@ -5,6 +5,8 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -87,4 +89,49 @@ func TestSmallWriteDoesNotWaitForLargeOnes(t *testing.T) {
 		}
 		wantResults(t, results[:2], "ok", "ok")
 	})
+}
+
+// By the end of the batch, it could be too late to read a key that the node has omitted.
+func TestReadsLeaveBatchWhoseLargeValuesArriveSlowly(t *testing.T) {
+	tests := map[string]struct {
+		valueBytes, keys int
+		wantAlone        int32
+	}{
+		"large values": {30_000, 8, 6},
+		"small values": {1000, 100, 0},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T) {
+				value := strings.Repeat("x", test.valueBytes)
+				page := (&kvbinary.Header{Items: test.keys}).Append(nil)
+				var callers []caller
+				for i := range test.keys {
+					page = kvbinary.AppendItem(page, kvbinary.Item[string]{Key: strconv.Itoa(i), Value: value, ETag: 7})
+					callers = append(callers, getter(t.Context(), strconv.Itoa(i)))
+				}
+
+				var alone atomic.Int32
+				db, _ := batchingClient(t, 0, func(r *http.Request) (*http.Response, error) {
+					resp, err := serveAfter(r, 0)
+					switch {
+					case err != nil:
+					case isBatch(r):
+						resp.Body = slowBody{bytes.NewReader(page)}
+					default:
+						alone.Add(1)
+						resp.Body = io.NopCloser(strings.NewReader(value))
+					}
+					return resp, err
+				})
+
+				wantResults(t, sendBatch(t, db, callers...), slices.Repeat([]string{value}, test.keys)...)
+				time.Sleep(time.Minute) // the fake body ignores that the batch is cancelled
+				if got := alone.Load(); got != test.wantAlone {
+					t.Errorf("client read %d keys alone, want %d", got, test.wantAlone)
+				}
+			})
+		})
+	}
 }
