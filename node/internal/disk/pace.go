@@ -66,6 +66,10 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 const (
 	busyCheckInterval = 50 * time.Millisecond
 	busyPeriod        = time.Second // how long a log counts as busy after it has grown
+
+	// A backup also competes with writes for the processors, at both ends, so it pauses for longer than
+	// a snapshot.
+	busyPauseFactor = 2
 )
 
 // WhileBusy returns a pause function for Paced that only calls pause if the log has grown recently.
@@ -87,7 +91,7 @@ func WhileBusy(index func() (uint64, error), pause func(time.Duration)) func(tim
 		}
 
 		if time.Now().Before(busyUntil) {
-			pause(d)
+			pause(busyPauseFactor * d)
 		}
 	}
 }

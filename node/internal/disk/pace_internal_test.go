@@ -92,11 +92,11 @@ func TestWhileBusyPausesOnlyAfterLogHasGrown(t *testing.T) {
 			want  time.Duration
 		}{
 			{"idle log", busyCheckInterval, 7, nil, 0},
-			{"first write", busyCheckInterval, 8, nil, maxPause},
-			{"gap between writes", busyPeriod / 2, 8, nil, maxPause},
-			{"more writes", busyPeriod, 9, nil, maxPause},
+			{"first write", busyCheckInterval, 8, nil, 2 * maxPause},
+			{"gap between writes", busyPeriod / 2, 8, nil, 2 * maxPause},
+			{"more writes", busyPeriod, 9, nil, 2 * maxPause},
 			{"idle again", busyPeriod, 9, nil, 0},
-			{"node does not answer", busyCheckInterval, 9, os.ErrDeadlineExceeded, maxPause},
+			{"node does not answer", busyCheckInterval, 9, os.ErrDeadlineExceeded, 2 * maxPause},
 		} {
 			index, err, paused = step.index, step.err, 0
 			time.Sleep(step.after)
