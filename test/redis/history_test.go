@@ -35,8 +35,8 @@ const (
 	settledPatience = 2500 * time.Millisecond
 )
 
-// Throughout, a new client either waits or reaches a server that Sentinel names or is promoting. Once
-// Sentinel has settled, none waits.
+// Throughout, a new client either waits or reaches a server that Sentinel names or is promoting. If Sentinel
+// names a replica, its primary counts too. Once Sentinel has settled, no client waits.
 func TestBalancerFollowsSentinelThroughRandomEvents(t *testing.T) {
 	t.Parallel()
 	for i := range uint64(*histories) {
@@ -51,6 +51,39 @@ func TestBalancerFollowsSentinelThroughRandomEvents(t *testing.T) {
 				servers = h.settle()
 			}
 		})
+	}
+}
+
+// A Sentinel that has yet to hear of a promotion can take the new primary for a false one, and undo it. All
+// Sentinels then name a replica for a while, and only the old primary takes writes.
+func TestWritesSurviveWhenSentinelUndoesPromotion(t *testing.T) {
+	t.Parallel()
+	h := startHistory(t)
+	old := h.settle()[0]
+
+	h.switchOver(event{})
+	var promoted *harness.Process
+	harness.Eventually(t, "a promotion", func() error {
+		addr := do(t, h.cluster.Sentinels[0].HTTP, "SENTINEL GET-MASTER-ADDR-BY-NAME "+redis.Group)
+		_, port, _ := strings.Cut(addr, "\n")
+		if promoted = serverAt(h.cluster, port); promoted == old {
+			return errors.New("the old primary is still named")
+		}
+		return nil
+	})
+	do(t, promoted.HTTP, "REPLICAOF "+strings.Replace(old.HTTP, ":", " ", 1))
+
+	harness.Eventually(t, "a write through the balancer", func() error {
+		_, err := redis.Do(h.balancer.HTTP, "SET during the-confusion")
+		return err
+	})
+	if got := do(t, old.HTTP, "GET during"); got != "the-confusion" {
+		t.Fatalf("the old primary has %q, so the write went elsewhere", got)
+	}
+
+	h.settle()
+	if got := do(t, h.balancer.HTTP, "GET during"); got != "the-confusion" {
+		t.Errorf("once Sentinel has settled, the key is %q", got)
 	}
 }
 
@@ -115,6 +148,9 @@ func (h *history) watchClients(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if reached != "" && !slices.Contains(names, reached) && h.feedsAny(reached, names) {
+			names = append(names, reached)
+		}
 		for _, name := range named {
 			droppedAt[name] = time.Now()
 		}
@@ -129,6 +165,23 @@ func (h *history) watchClients(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// feedsAny reports whether the server called name is a primary, and one of the others is its replica.
+func (h *history) feedsAny(name string, others []string) bool {
+	roles := map[string]string{}
+	var upstream string
+	for _, p := range h.cluster.Servers {
+		if p.Name == name {
+			upstream = "slave\n" + strings.Replace(p.HTTP, ":", "\n", 1) + "\n"
+		}
+		if conn, err := redis.Dial(p.HTTP, patience); err == nil { // a server that is stalled or dead has no role
+			roles[p.Name], _ = conn.Do("ROLE")
+			conn.Close()
+		}
+	}
+	return strings.HasPrefix(roles[name], "master") &&
+		slices.ContainsFunc(others, func(other string) bool { return strings.HasPrefix(roles[other], upstream) })
 }
 
 // settle waits until Sentinel has settled, and checks that a client is served then. It returns the servers,
