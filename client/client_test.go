@@ -110,9 +110,10 @@ func TestWatchDoesNotCopyAllKeysWhenOneChanges(t *testing.T) {
 // The Python package must pass mypy --strict, as must the examples in its README and the recipes.
 func TestPythonClientPassesMypy(t *testing.T) {
 	t.Parallel()
-	mypy, err := harness.LookPath("mypy")
+	// The mypy in PATH may be older than the Python version that the package needs, as Debian's is.
+	mypy, err := exec.LookPath("../bin/linters/mypy")
 	if err != nil {
-		harness.Skip(t, err)
+		harness.Skip(t, "the pinned mypy is not installed: run .ci/install-linters")
 	}
 
 	readme, err := os.ReadFile("python/README.md")
