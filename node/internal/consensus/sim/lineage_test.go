@@ -361,6 +361,7 @@ func TestSuccessorThatHasActedNeverYields(t *testing.T) {
 			c.kill(c.spareHost())
 		},
 		"fenced a node": func(c *cluster) {
+			c.refuse(0, 4) // or n1 would learn that the other three are a majority, and wait
 			c.start(4)
 			c.awaitFence(4)
 			c.kill(4)

@@ -99,3 +99,52 @@ func TestPredecessorThatResumesDuringCheckIsNotFenced(t *testing.T) {
 		c.wantValue(1, "late", "v")
 	})
 }
+
+// n5 missed the resumption, so it has nothing to tell. Once fenced, it would fence the nodes that have
+// the write.
+func TestIdleSuccessorDoesNotFenceWhileUnheardNodesCouldHaveResumed(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{nodes: 5}, func(c *cluster) {
+		c.kill(c.initialMembers()...)
+		time.Sleep(time.Second)
+		c.recover(0)
+		c.start(1, 2, 3)
+		c.put(1, "late", []byte("v"))
+		c.kill(1, 2, 3)
+
+		c.start(0)
+		c.awaitReady(slowLimit, 0)
+		c.start(4)
+		time.Sleep(time.Minute)
+		c.start(1)
+		c.awaitYield(slowLimit, 0)
+		c.kill(0)
+
+		c.start(2)
+		c.awaitReady(slowLimit, 1, 2, 4)
+		c.wantValue(4, "late", "v")
+	})
+}
+
+// A lone old node of five proves nothing, but it is fenced once the doubt is gone or no longer matters.
+func TestSuccessorFencesOldNodeThatCalledTooEarly(t *testing.T) {
+	t.Parallel()
+	for name, settle := range map[string]func(c *cluster){
+		"another old node returns": func(c *cluster) { c.start(3) },
+		"a client writes":          func(c *cluster) { c.put(0, "new", []byte("v")) },
+	} {
+		run(t, name, options{nodes: 5}, func(c *cluster) {
+			c.kill(c.initialMembers()...)
+			time.Sleep(time.Second)
+			c.recover(0)
+			c.partition(0, 1) // a dead host, which makes every check slow
+			c.start(0, 4)
+			c.awaitReady(slowLimit, 0)
+			time.Sleep(time.Minute)
+
+			settle(c)
+			c.awaitFence(4)
+			c.put(0, "later", []byte("v"))
+		})
+	}
+}

@@ -21,8 +21,7 @@ type Guard struct {
 	lastEntry   func() (index, term uint64) // set by LogLoaded
 	rivalsKnown chan struct{}               // closed once the first check for rivals has ended
 
-	askedPredecessor atomic.Bool   // set once BeforeSuccession has started to ask the predecessor
-	successionKnown  chan struct{} // closed once it has the answer
+	askingPredecessor chan struct{} // full while BeforeSuccession is asking
 
 	// These belong to CheckRivals and then to Run.
 	rivals []membership.Neighbour
@@ -57,7 +56,7 @@ type Node interface {
 
 // NewGuard returns a Guard that stores its findings in r.
 func NewGuard(r *Record, cfg GuardConfig) *Guard {
-	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), successionKnown: make(chan struct{})}
+	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), askingPredecessor: make(chan struct{}, 1)}
 	r.cfg.Standing.When(standing.CheckingFence, "", func() bool { return g.fenceChecks.Load() > 0 })
 	r.cfg.Standing.When(standing.CheckingRivals, lookingForRivals, g.isLookingForRivals)
 	return g
@@ -69,7 +68,8 @@ func (g *Guard) BeforeServing() error {
 	if err := g.checkRejection(); err != nil {
 		return err
 	}
-	return g.yieldToPredecessor(g.SetWaitReason)
+	_, err := g.yieldToPredecessor(g.SetWaitReason)
+	return err
 }
 
 // LogLoaded takes the node out of service if an earlier run was fenced. lastEntry returns the end of

@@ -32,9 +32,9 @@ func (g *Guard) findRivals(known []membership.Neighbour) []membership.Neighbour 
 	return rivals
 }
 
-// resumedPredecessor asks the listed and the abandoned nodes whether a cluster that this one would
-// fence has resumed; see membership.Viewpoint.ResumedPredecessor.
-func (g *Guard) resumedPredecessor() (resumed *membership.Neighbour, certain bool) {
+// askPredecessor returns what the listed and the abandoned nodes report, for
+// membership.Viewpoint.ResumedPredecessor.
+func (g *Guard) askPredecessor() []membership.Neighbour {
 	addrs := slices.Clone(g.cfg.Dir.Identity().Abandoned) // the settings may no longer list them
 	for _, m := range g.ListedNodes {
 		if m.Name != g.Local.Name && !slices.Contains(addrs, m.Raft) {
@@ -42,23 +42,21 @@ func (g *Guard) resumedPredecessor() (resumed *membership.Neighbour, certain boo
 		}
 	}
 
-	resumed, certain, answered := g.askIfResumed(addrs)
-	if resumed == nil && len(answered) < len(addrs) {
+	others, answered, resumed := g.askIfResumed(addrs)
+	if !resumed && len(answered) < len(addrs) {
 		// The others may have elected a leader while we waited for a dead host.
-		resumed, certain, _ = g.askIfResumed(answered)
+		others, _, _ = g.askIfResumed(answered)
 	}
-	return resumed, certain
+	return others
 }
 
 // askIfResumed asks the nodes at addrs once. It returns at the first proof, so that a dead host does not
 // give a client the time to write here.
-func (g *Guard) askIfResumed(addrs []string) (resumed *membership.Neighbour, certain bool, answered []string) {
+func (g *Guard) askIfResumed(addrs []string) (others []membership.Neighbour, answered []string, resumed bool) {
 	ctx, cancel := context.WithCancel(g.Ctx)
 	defer cancel()
 
 	self := g.viewpoint()
-	certain = true
-	var others []membership.Neighbour
 	g.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, g.Timeout, func(addr string, resp peer.DiscoveryResponse) {
 		answered = append(answered, addr)
 		if slices.ContainsFunc(others, func(n membership.Neighbour) bool { return n.ID == resp.Member }) {
@@ -66,11 +64,12 @@ func (g *Guard) askIfResumed(addrs []string) (resumed *membership.Neighbour, cer
 		}
 
 		others = append(others, toNeighbour(resp))
-		if resumed, certain = self.ResumedPredecessor(others); resumed != nil {
+		if old, _ := self.ResumedPredecessor(others); old != nil {
+			resumed = true
 			cancel()
 		}
 	})
-	return resumed, certain, answered
+	return others, answered, resumed
 }
 
 func (g *Guard) viewpoint() membership.Viewpoint {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 )
 
 // A restored or recovered cluster that has not acted yet (see BeforeActing) has nothing to lose, whereas
@@ -27,34 +28,34 @@ func (g *Guard) BeforeSuccession() error {
 		return nil
 	}
 
-	// One check is enough, because the node then either acts or stops.
-	if g.askedPredecessor.CompareAndSwap(false, true) {
-		defer close(g.successionKnown)
-		if err := g.yieldToPredecessor(func(string) {}); err != nil {
-			return err
-		}
-		return g.BeforeActing()
-	}
-
 	select {
-	case <-g.successionKnown:
-	case <-g.Ctx.Done():
+	case g.askingPredecessor <- struct{}{}:
+		defer func() { <-g.askingPredecessor }()
 	case <-time.After(g.Timeout): // the caller has given up, and will call again
-	}
-	if g.mayYield.Load() {
 		return errAskingPredecessor
 	}
-	return nil
+
+	others, err := g.yieldToPredecessor(func(string) {})
+	if err != nil {
+		return err
+	}
+	// The caller may have missed a resumption, and would pass its fence on to the nodes that took part.
+	if g.mayYield.Load() && g.viewpoint().HasUnheardMajority(others) {
+		return errAskingPredecessor
+	}
+	return g.BeforeActing()
 }
 
 // yieldToPredecessor rejects the data directory of a successor that has not acted yet, if the cluster
-// that it would replace has resumed. It returns an error if the node is stopping.
-func (g *Guard) yieldToPredecessor(setWaitReason func(string)) error {
+// that it would replace has resumed. It returns the nodes that answered, and an error if this one is
+// stopping.
+func (g *Guard) yieldToPredecessor(setWaitReason func(string)) (others []membership.Neighbour, err error) {
 	ctx, cancel := context.WithTimeout(g.Ctx, predecessorLoadTimeout)
 	defer cancel()
 
 	for delay := predecessorPollInterval; g.mayYield.Load(); delay = min(delay+predecessorPollInterval, time.Second) {
-		old, certain := g.resumedPredecessor()
+		others = g.askPredecessor()
+		old, certain := g.viewpoint().ResumedPredecessor(others)
 		if old != nil {
 			g.yield(fmt.Errorf("%w: %s belongs to cluster %s, which has had a leader since", errPredecessorResumed, old.Name, old.Cluster))
 		}
@@ -67,5 +68,5 @@ func (g *Guard) yieldToPredecessor(setWaitReason func(string)) error {
 			break
 		}
 	}
-	return context.Cause(g.Ctx)
+	return others, context.Cause(g.Ctx)
 }

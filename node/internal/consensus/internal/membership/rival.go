@@ -92,3 +92,14 @@ func (v Viewpoint) ResumedPredecessor(others []Neighbour) (resumed *Neighbour, c
 	}
 	return nil, certain
 }
+
+// HasUnheardMajority reports whether a predecessor could have resumed without any of others noticing,
+// because the rest of its members are a majority.
+func (v Viewpoint) HasUnheardMajority(others []Neighbour) bool {
+	return slices.ContainsFunc(others, func(n Neighbour) bool {
+		unheard := slices.DeleteFunc(slices.Clone(n.Members), func(name string) bool {
+			return slices.ContainsFunc(others, func(o Neighbour) bool { return o.Cluster == n.Cluster && o.Name == name })
+		})
+		return v.fences(n) && !n.Superseded && len(unheard)-1 >= Majority(len(n.Members)) // v has replaced one of them
+	})
+}
