@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -276,4 +278,42 @@ func TestButtonExplainsFrozenLauncher(t *testing.T) {
 	if want := "dengine-up is not responding, so nothing was done"; problem.Message != want {
 		t.Errorf("message = %q, want %q", problem.Message, want)
 	}
+}
+
+// Anyone may write here, so the nodes don't report that they need a token, and the balancer has no tokens file.
+func TestLivePageHidesKeysThatAnonymousClientsCannotRead(t *testing.T) {
+	t.Parallel()
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(tokens, []byte("- - write:\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := harness.Start(t, harness.Options{Nodes: 1, NodeArgs: []string{"--tokens", tokens}})
+	url := "http://" + c.Frontend + "/kv/c0ffee"
+	if status := c.Do(http.MethodGet, url, "").Status; status != http.StatusUnauthorized {
+		t.Fatalf("anonymous read: status = %d, want 401", status)
+	}
+
+	events, err := (&http.Client{Timeout: harness.WaitTimeout}).Get("http://" + c.Admin + "/events")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer events.Body.Close()
+
+	// The page only shows slow requests.
+	c.Nodes[0].Signal(syscall.SIGSTOP)
+	time.AfterFunc(100*time.Millisecond, func() { c.Nodes[0].Signal(syscall.SIGCONT) })
+	if status := c.Do(http.MethodPut, url, "1").Status; status != http.StatusOK {
+		t.Fatalf("anonymous write: status = %d, want 200", status)
+	}
+
+	lines := bufio.NewScanner(events.Body)
+	for lines.Scan() {
+		if strings.Contains(lines.Text(), "c0ffee") {
+			t.Fatalf("the page shows the key: %s", lines.Text())
+		}
+		if strings.Contains(lines.Text(), `"PUT"`) {
+			return
+		}
+	}
+	t.Fatalf("the page never showed the write: %v", lines.Err())
 }

@@ -19,7 +19,7 @@ func (p *Page) mayShowPaths() bool {
 
 	nodes := p.proxy.Registry.View().Nodes
 	isKnown := slices.ContainsFunc(nodes, func(n routing.Node) bool { return n.Up })
-	return isKnown && !slices.ContainsFunc(nodes, func(n routing.Node) bool { return n.Tokens })
+	return isKnown && !slices.ContainsFunc(nodes, func(n routing.Node) bool { return n.Tokens || n.TokensFile })
 }
 
 // forViewers returns slow requests as viewers may see them. It is applied when they are sent, since tokens can
