@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -100,30 +101,53 @@ func TestPredecessorThatResumesDuringCheckIsNotFenced(t *testing.T) {
 	})
 }
 
-// n5 missed the resumption, so it has nothing to tell. Once fenced, it would fence the nodes that have
-// the write.
-func TestIdleSuccessorDoesNotFenceWhileUnheardNodesCouldHaveResumed(t *testing.T) {
+// The first old node to call missed the resumption, so it has nothing to tell. Once fenced, it would fence
+// the nodes that have the write.
+func TestIdleSuccessorDoesNotFenceWhileUnheardVotersCouldHaveResumed(t *testing.T) {
 	t.Parallel()
-	simulate(t, options{nodes: 5}, func(c *cluster) {
-		c.kill(c.initialMembers()...)
-		time.Sleep(time.Second)
-		c.recover(0)
-		c.start(1, 2, 3)
-		c.put(1, "late", []byte("v"))
-		c.kill(1, 2, 3)
+	for name, tt := range map[string]struct {
+		voters           int
+		isLearner, stops bool // describe the node that calls first
+		majority         []int
+	}{
+		"one voter of five":          {voters: 5, majority: []int{1, 2, 3}},
+		"it stops during the checks": {voters: 5, stops: true, majority: []int{1, 2, 3}},
+		"a learner":                  {voters: 3, isLearner: true, majority: []int{1, 2}},
+	} {
+		run(t, name, options{nodes: tt.voters}, func(c *cluster) {
+			first := tt.voters - 1
+			if tt.isLearner {
+				first = c.addLearner()
+				c.kill(first)
+			}
+			c.kill(c.initialMembers()...)
+			time.Sleep(time.Second)
+			c.recover(0)
+			c.start(tt.majority...)
+			c.put(1, "late", []byte("v"))
+			c.kill(tt.majority...)
 
-		c.start(0)
-		c.awaitReady(slowLimit, 0)
-		c.start(4)
-		time.Sleep(time.Minute)
-		c.start(1)
-		c.awaitYield(slowLimit, 0)
-		c.kill(0)
+			c.partition(0, 2) // a dead host, so that a check is always under way
+			c.start(0)
+			c.awaitReady(slowLimit, 0)
+			c.start(first)
+			time.Sleep(time.Minute)
+			if !strings.Contains(c.logs.String(), "not fencing an old node") {
+				c.t.Error("n1 did not log why it is waiting")
+			}
+			if tt.stops {
+				c.kill(first)
+				time.Sleep(time.Minute)
+			}
 
-		c.start(2)
-		c.awaitReady(slowLimit, 1, 2, 4)
-		c.wantValue(4, "late", "v")
-	})
+			c.start(1)
+			c.awaitYield(slowLimit, 0)
+			c.kill(0)
+			c.start(tt.majority[1:]...)
+			c.awaitReady(slowLimit, tt.majority...)
+			c.wantValue(1, "late", "v")
+		})
+	}
 }
 
 // A lone old node of five proves nothing, but it is fenced once the doubt is gone or no longer matters.

@@ -5,9 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/program/logs"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
+	"go.uber.org/zap"
 )
 
 // A Guard finds out from the other nodes whether this one may serve. Its owner calls BeforeServing,
@@ -20,8 +22,11 @@ type Guard struct {
 	fenceChecks atomic.Int32                // number of reports being verified by HandleSuccessor
 	lastEntry   func() (index, term uint64) // set by LogLoaded
 	rivalsKnown chan struct{}               // closed once the first check for rivals has ended
+	minuteLog   *zap.Logger
 
-	askingPredecessor chan struct{} // full while BeforeSuccession is asking
+	// BeforeSuccession fills askingPredecessor while it asks, which also guards lastAnswers.
+	askingPredecessor chan struct{}
+	lastAnswers       map[string]membership.Neighbour // by address, if they listed any members
 
 	// These belong to CheckRivals and then to Run.
 	rivals []membership.Neighbour
@@ -56,7 +61,10 @@ type Node interface {
 
 // NewGuard returns a Guard that stores its findings in r.
 func NewGuard(r *Record, cfg GuardConfig) *Guard {
-	g := &Guard{Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), askingPredecessor: make(chan struct{}, 1)}
+	g := &Guard{
+		Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), minuteLog: logs.OncePerMinute(r.cfg.Log),
+		askingPredecessor: make(chan struct{}, 1), lastAnswers: make(map[string]membership.Neighbour),
+	}
 	r.cfg.Standing.When(standing.CheckingFence, "", func() bool { return g.fenceChecks.Load() > 0 })
 	r.cfg.Standing.When(standing.CheckingRivals, lookingForRivals, g.isLookingForRivals)
 	return g

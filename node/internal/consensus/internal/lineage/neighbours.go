@@ -63,7 +63,11 @@ func (g *Guard) askIfResumed(addrs []string) (others []membership.Neighbour, ans
 			return // a node can have two addresses
 		}
 
-		others = append(others, toNeighbour(resp))
+		n := toNeighbour(resp)
+		others = append(others, n)
+		if len(n.Members) > 0 {
+			g.lastAnswers[addr] = n
+		}
 		if old, _ := self.ResumedPredecessor(others); old != nil {
 			resumed = true
 			cancel()
@@ -100,6 +104,7 @@ func toNeighbour(resp peer.DiscoveryResponse) membership.Neighbour {
 		Future:     resp.FutureNames,
 		Members:    slices.Collect(maps.Values(resp.Members)),
 		Addrs:      resp.MemberAddrs,
+		Learners:   resp.Learners,
 		HasLeader:  resp.IsLeader || resp.LeaderAddr != "",
 		LedAt:      resp.LedAt,
 		Superseded: resp.Superseded,

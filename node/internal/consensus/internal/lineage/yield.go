@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"go.uber.org/zap"
 )
 
 // A restored or recovered cluster that has not acted yet (see BeforeActing) has nothing to lose, whereas
@@ -35,13 +36,19 @@ func (g *Guard) BeforeSuccession() error {
 		return errAskingPredecessor
 	}
 
-	others, err := g.yieldToPredecessor(func(string) {})
+	heard, err := g.yieldToPredecessor(func(string) {})
 	if err != nil {
 		return err
 	}
+
 	// The caller may have missed a resumption, and would pass its fence on to the nodes that took part.
-	if g.mayYield.Load() && g.viewpoint().HasUnheardMajority(others) {
-		return errAskingPredecessor
+	// Earlier answers still tell us who the voters are, in case the caller has stopped in the meantime.
+	for _, old := range g.lastAnswers {
+		if g.mayYield.Load() && g.viewpoint().HasUnheardMajority(old, heard) {
+			g.minuteLog.Warn("not fencing an old node yet, because a majority of its cluster may have resumed without it; "+
+				`see "Old nodes that return" in docs/operating/fences.md`, zap.String("member", old.Name))
+			return errAskingPredecessor
+		}
 	}
 	return g.BeforeActing()
 }

@@ -11,6 +11,7 @@ type Neighbour struct {
 	Future     []string // names that extend the pattern of Listed, and ours if the node's cluster has removed it
 	Members    []string // names of the members in the node's log; empty while it is loading
 	Addrs      []string // Raft addresses of those members
+	Learners   []string // names of those that don't vote
 	HasLeader  bool
 	LedAt      uint64 // when the cluster last had a leader as far as the node knows, in Unix microseconds
 	Superseded bool   // the node is fenced
@@ -93,13 +94,12 @@ func (v Viewpoint) ResumedPredecessor(others []Neighbour) (resumed *Neighbour, c
 	return nil, certain
 }
 
-// HasUnheardMajority reports whether a predecessor could have resumed without any of others noticing,
-// because the rest of its members are a majority.
-func (v Viewpoint) HasUnheardMajority(others []Neighbour) bool {
-	return slices.ContainsFunc(others, func(n Neighbour) bool {
-		unheard := slices.DeleteFunc(slices.Clone(n.Members), func(name string) bool {
-			return slices.ContainsFunc(others, func(o Neighbour) bool { return o.Cluster == n.Cluster && o.Name == name })
-		})
-		return v.fences(n) && !n.Superseded && len(unheard)-1 >= Majority(len(n.Members)) // v has replaced one of them
+// HasUnheardMajority reports whether old belongs to a predecessor that could have resumed without v or any
+// of heard, because the rest of its voters are a majority.
+func (v Viewpoint) HasUnheardMajority(old Neighbour, heard []Neighbour) bool {
+	voters := slices.DeleteFunc(slices.Clone(old.Members), func(name string) bool { return slices.Contains(old.Learners, name) })
+	unheard := slices.DeleteFunc(slices.Clone(voters), func(name string) bool {
+		return name == v.Name || slices.ContainsFunc(heard, func(n Neighbour) bool { return n.Cluster == old.Cluster && n.Name == name })
 	})
+	return v.fences(old) && !old.Superseded && len(unheard) >= Majority(len(voters))
 }
