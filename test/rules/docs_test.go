@@ -35,7 +35,7 @@ var (
 // externalNames lists names that the docs may mention even though they are not in the repository.
 // They either belong to other projects or refer to files created at run time.
 var externalNames = strings.Fields(`--data-binary --preload --timeout-graceful-shutdown post_fork EarlyHints MemoryMax dengine-nodes
-	--enable-threads --lazy-apps subPath file_server primary_start_timeout openapi-typescript
+	--enable-threads --lazy-apps subPath file_server primary_start_timeout synchronous_mode openapi-typescript
 	MonotonicLogStore bench/results/chaos.jsonl bench/results/reads.some.json`)
 
 // repoIndex holds the project's Markdown files and everything that they can refer to.
