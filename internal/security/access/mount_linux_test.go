@@ -51,3 +51,58 @@ func TestTokensFileMountedOnItsOwnIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestTokensAreRevokedWhileTheirMountedDirectoryIsMoved(t *testing.T) {
+	t.Parallel()
+	root := filepath.Join(t.TempDir(), "a disk")
+	harness.NewSmallDisks(t).Mount(root, 256)
+	at := func(name string) string { return filepath.Join(root, name) }
+	must := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	create := func(dir string) {
+		t.Helper()
+		must(os.MkdirAll(at(dir), 0o700), os.WriteFile(at(dir+"/tokens"), []byte("- - read:\n"), 0o600))
+	}
+	move := func(from, to string) { t.Helper(); must(os.Rename(at(from), at(to))) }
+
+	create("app/etc")
+	must(os.Mkdir(at("inside"), 0o700))
+	bindMount(t, at("app/etc"), at("inside"))
+	tokens, err := Open(at("inside/tokens"), time.Now, zap.NewNop())
+	must(err)
+
+	expect := func(event string, wantGranted bool) {
+		t.Helper()
+		for range confirmations + 1 {
+			err = tokens.poll()
+		}
+		if granted := tokens.AllowsAnonymous(Read, []byte("key")); granted != wantGranted {
+			t.Errorf("%s: the file grants access = %t, want %t", event, granted, wantGranted)
+		}
+		if explained := err != nil && strings.Contains(err.Error(), "was moved from /app/etc"); explained == wantGranted {
+			t.Errorf("%s: error = %v", event, err)
+		}
+	}
+
+	create("new")
+	move("new/tokens", "app/etc/tokens")
+	expect("the file is replaced", true)
+
+	move("app/etc", "app/old")
+	create("app/etc")
+	expect("its directory is replaced", false)
+
+	move("app/etc", "next")
+	move("app/old", "app/etc")
+	expect("its directory is moved back", true)
+
+	move("app", "old")
+	expect("a parent is moved", false)
+
+	bindMount(t, at("next"), at("inside"))
+	expect("the replacement is mounted", true)
+}

@@ -30,6 +30,7 @@ const (
 type fileState struct {
 	mu       sync.Mutex
 	isStatic bool // it is only read once, because of Settings.StaticTokens
+	dir      mountedDir
 	text     string
 	parsed   parsedFile // from text
 	parseErr error
@@ -61,7 +62,7 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 // openTokens opens the tokens file that settings specify. Unless it is static, it refuses one whose edits we
 // would miss.
 //
-// This is only checked at startup. Rejecting all tokens once the file has been replaced would turn an
+// This is only checked at startup. Rejecting all tokens once such a file has been replaced would turn an
 // ordinary edit into an outage.
 func openTokens(settings Settings, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	if !settings.StaticTokens {
@@ -100,6 +101,9 @@ func (t *Tokens) load(confirmations int) error {
 	text, readErr := readFile(t.path)
 	if errors.Is(readErr, syscall.EMFILE) || errors.Is(readErr, syscall.ENFILE) {
 		return fmt.Errorf("tokens: %w", readErr) // this says nothing about the file
+	}
+	if err := f.dir.check(t.path); err != nil {
+		text, readErr = "", err
 	}
 
 	changed := text != f.text || f.parsed.tokens == nil
