@@ -2,6 +2,7 @@ package access
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -20,25 +21,21 @@ func isMountPoint(path string) bool {
 
 // isInMountTable is like isMountPoint, but also counts a mount that a later one hides.
 func isInMountTable(path string) bool {
-	path, err := realPath(path)
-	return err == nil && findMount(path).point == path
-}
-
-// findMount returns the innermost mount that holds path, which must be resolved. It returns the zero value if
-// the system doesn't say.
-func findMount(path string) (found mount) {
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return false
+	}
+	path, err = filepath.EvalSymlinks(path)
+	if err != nil {
+		return false
+	}
+	escaped := strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 
 	table, _ := os.ReadFile("/proc/self/mountinfo") // see proc_pid_mountinfo(5)
 	for line := range strings.Lines(string(table)) {
-		fields := strings.Split(line, " ")
-		if len(fields) < 5 {
-			continue
-		}
-		point := unescape(fields[4])
-		if len(point) >= len(found.point) && strings.HasPrefix(path+"/", strings.TrimSuffix(point, "/")+"/") {
-			found = mount{point: point, source: unescape(fields[3])}
+		if fields := strings.Split(line, " "); len(fields) > 4 && fields[4] == escaped {
+			return true
 		}
 	}
-	return found
+	return false
 }

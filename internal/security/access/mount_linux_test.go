@@ -105,4 +105,27 @@ func TestTokensAreRevokedWhileTheirMountedDirectoryIsMoved(t *testing.T) {
 
 	bindMount(t, at("next"), at("inside"))
 	expect("the replacement is mounted", true)
+
+	must(unix.Unmount(at("inside"), 0))
+	expect("the old mount shows again", false)
+
+	must(unix.Unmount(at("inside"), 0))
+	bindMount(t, at("next"), at("inside"))
+	expect("the replacement takes its place", true)
+}
+
+func TestMountSourceIsRelativeToItsSubvolume(t *testing.T) {
+	t.Parallel()
+	const table = `1 0 0:30 /@old / rw shared:1 - btrfs /dev/sda rw,subvolid=256,subvol=/@old
+12 1 0:30 /@old/etc/dengine /conf rw - btrfs /dev/sda rw,subvolid=256,subvol=/@old
+13 1 0:30 /srv /top rw - btrfs /dev/sda rw,subvolid=5,subvol=/
+14 1 8:17 /my\040app /my\040conf rw - ext4 /dev/sdb1 rw
+`
+	for id, want := range map[uint64][2]string{
+		1: {"/", "/"}, 12: {"/etc/dengine", "/conf"}, 13: {"/srv", "/top"}, 14: {"/my app", "/my conf"}, 2: {},
+	} {
+		if source, point := findMount(table, id); [2]string{source, point} != want {
+			t.Errorf("findMount(%d) = %q, %q, want %q", id, source, point, want)
+		}
+	}
 }

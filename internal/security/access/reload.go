@@ -30,7 +30,7 @@ const (
 type fileState struct {
 	mu       sync.Mutex
 	isStatic bool // it is only read once, because of Settings.StaticTokens
-	dir      mountedDir
+	mounts   seenMounts
 	text     string
 	parsed   parsedFile // from text
 	parseErr error
@@ -52,6 +52,7 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 		Help: "Requests by token name; - counts requests without a token.",
 	}, []string{"token"})
 	t.table.Store(&table{tokens: make(map[hash]*Token)})
+	t.file.mounts = seenMounts{}
 
 	if err := t.Reload(); err != nil {
 		return nil, err
@@ -102,7 +103,7 @@ func (t *Tokens) load(confirmations int) error {
 	if errors.Is(readErr, syscall.EMFILE) || errors.Is(readErr, syscall.ENFILE) {
 		return fmt.Errorf("tokens: %w", readErr) // this says nothing about the file
 	}
-	if err := f.dir.check(t.path); err != nil {
+	if err := f.mounts.checkUnmoved(t.path); err != nil {
 		text, readErr = "", err
 	}
 
@@ -192,7 +193,7 @@ func (t *Tokens) apply(confirmations int) {
 
 	if next.fileHash != old.fileHash && (old.fileHash != "" || f.parseErr == nil) { // Open fails on an invalid file
 		t.log.Info("tokens loaded", zap.String("file", t.path),
-			zap.Int("tokens", len(tokens)), zap.String("hash", next.fileHash))
+			zap.Int("tokens", len(next.proofHashes)), zap.String("hash", next.fileHash)) // without the anonymous one
 	}
 }
 

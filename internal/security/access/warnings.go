@@ -43,7 +43,7 @@ func (s *Security) Problems() (out []string) {
 		}
 	}
 	if err := *s.tokensErr.Load(); err != nil {
-		out = append(out, "only tokens on valid lines of a readable file are accepted, and the next start will fail: "+err.Error())
+		out = append(out, "only tokens on valid lines of a readable file are accepted, and the next start may fail: "+err.Error())
 	}
 
 	var exposed, unauthenticated []string
