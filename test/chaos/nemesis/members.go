@@ -80,7 +80,7 @@ func (c *Cluster) agreedMembers(nodes []*harness.Process) (string, error) {
 
 	for _, p := range nodes {
 		var m healthcheck.Membership
-		if err := c.GetJSON(p, healthcheck.PathMembers, requestTimeout, &m); err != nil {
+		if err := c.GetJSON(p, healthcheck.PathMembers, settleTimeout, &m); err != nil {
 			return "", fmt.Errorf("fetching members from %s: %w", p.Name, err)
 		}
 
