@@ -54,6 +54,11 @@ func TestTokensFileMountedOnItsOwnIsRefused(t *testing.T) {
 
 func TestTokensAreRevokedWhileTheirMountedDirectoryIsMoved(t *testing.T) {
 	t.Parallel()
+	var stat unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, "/", 0, unix.STATX_MNT_ID, &stat) != nil || stat.Mask&unix.STATX_MNT_ID == 0 {
+		harness.Skip(t, errors.New("this kernel reports no mount IDs; the test needs Linux 5.8"))
+	}
+
 	root := filepath.Join(t.TempDir(), "a disk")
 	harness.NewSmallDisks(t).Mount(root, 256)
 	at := func(name string) string { return filepath.Join(root, name) }
