@@ -93,6 +93,9 @@ func (t *Tunnel) Read(p []byte) (int, error) { return t.in.Read(p) }
 // Await waits for data without a buffer; see sock.Conn.Await.
 func (t *Tunnel) Await(ready func() bool) error { return t.conn.socket.Await(ready) }
 
+// Socket returns the connection below any TLS.
+func (t *Tunnel) Socket() net.Conn { return t.conn.socket.Conn }
+
 // CloseWrite shuts down the write side of the connection.
 func (t *Tunnel) CloseWrite() error { return t.conn.closeWrite() }
 

@@ -146,8 +146,6 @@ func (c *Conn) CloseAndFreePort(goodbye func() error) {
 
 // Reset closes a TCP connection with an RST, so that the peer sees an error instead of io.EOF.
 func (c *Conn) Reset() {
-	if tcp, ok := c.Conn.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // fails only if the connection is closed
-	}
+	setLinger(c.Conn, 0)
 	_ = c.Close()
 }

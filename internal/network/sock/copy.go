@@ -18,14 +18,14 @@ type copyBuffer [2 * minSplice]byte
 var copyBuffers = sync.Pool{New: func() any { return new(copyBuffer) }}
 
 // Copy copies from src to dst until src ends or either fails, and returns the number of bytes written.
-// Like io.Copy, it returns nil at the end of the stream.
+// Both errors are nil at the end of the stream.
 //
 // Copy calls inspect with each piece before writing it, and inspect must not retain the piece. Pieces of
 // 32 KiB or more may stay in the kernel, in which case inspect gets nil.
 //
 // It borrows a buffer or a pipe only while there is data, so an idle connection holds neither. io.Copy
 // would keep a pipe all along, and use it for small messages too, which takes half as much CPU time again.
-func Copy(dst, src *net.TCPConn, inspect func([]byte)) (written int64, err error) {
+func Copy(dst, src *net.TCPConn, inspect func([]byte)) (written int64, readErr, writeErr error) {
 	in, _ := src.SyscallConn() // fails only for a nil connection
 	out, _ := dst.SyscallConn()
 	c := new(copier)
@@ -34,15 +34,15 @@ func Copy(dst, src *net.TCPConn, inspect func([]byte)) (written int64, err error
 	receive, send := c.receive, c.send // each method value is an allocation
 	for {
 		if err := in.Read(receive); err != nil || c.err == io.EOF {
-			return c.written, err
+			return c.written, err, nil
 		}
 		if c.err != nil {
-			return c.written, c.err
+			return c.written, c.err, nil
 		}
 
 		inspect(c.unsent)
 		if err := out.Write(send); err != nil || c.err != nil {
-			return c.written, cmp.Or(err, c.err)
+			return c.written, nil, cmp.Or(err, c.err)
 		}
 	}
 }

@@ -40,7 +40,8 @@ func (r *copyRun) start(inspect func([]byte)) *copyRun {
 	}
 	go func() {
 		defer close(r.done)
-		r.written, r.err = Copy(r.dst, r.src, inspect)
+		written, readErr, writeErr := Copy(r.dst, r.src, inspect)
+		r.written, r.err = written, errors.Join(readErr, writeErr)
 		_ = r.dst.Close()
 	}()
 	return r

@@ -25,38 +25,44 @@ func (c *Conn) PeerClosed() bool {
 // IsClosed reports whether the peer has closed or half-closed a TCP connection. Unlike peeking, it
 // works even if pipelined requests are still unread.
 func IsClosed(c net.Conn) bool {
-	pending, err := hasEvent(c, hangupEvents)
+	pending, err := pendingEvents(c, hangupEvents)
 	// A local CloseRead raises the same event, but leaves the connection established.
-	return err != nil || (pending && !isEstablished(c))
+	return err != nil || (pending != 0 && !isEstablished(c))
 }
 
 // HasPendingConn reports whether a connection is waiting in ln's accept queue.
 func HasPendingConn(ln net.Listener) bool {
-	pending, _ := hasEvent(ln, unix.POLLIN)
-	return pending
+	pending, _ := pendingEvents(ln, unix.POLLIN)
+	return pending != 0
 }
 
-// hasEvent reports whether any of the given poll(2) events is pending on socket.
-func hasEvent(socket any, events int16) (pending bool, err error) {
+// hasError reports whether c has failed, and no read or write has returned the error yet.
+func hasError(c net.Conn) bool {
+	pending, _ := pendingEvents(c, 0)
+	return pending&unix.POLLERR != 0
+}
+
+// pendingEvents is like poll for a connection or listener.
+func pendingEvents(socket any, events int16) (pending int16, err error) {
 	conn, ok := socket.(syscall.Conn)
 	if !ok {
-		return false, syscall.ENOTSOCK
+		return 0, syscall.ENOTSOCK
 	}
 	raw, err := conn.SyscallConn()
 	if err != nil {
-		return false, err
+		return 0, err
 	}
 
 	err = raw.Control(func(fd uintptr) { pending = poll(fd, events) })
 	return pending, err
 }
 
-// poll reports whether any of the events is pending on fd, without blocking.
-func poll(fd uintptr, events int16) bool {
+// poll returns those of the events that are pending on fd, along with POLLERR and POLLHUP, without blocking.
+func poll(fd uintptr, events int16) int16 {
 	fds := []unix.PollFd{{Fd: int32(fd), Events: events}}
 	for {
-		if n, err := unix.Poll(fds, 0); err != syscall.EINTR {
-			return n > 0
+		if _, err := unix.Poll(fds, 0); err != syscall.EINTR {
+			return fds[0].Revents
 		}
 	}
 }

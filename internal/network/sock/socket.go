@@ -66,7 +66,7 @@ func newSocket(c net.Conn) *socket {
 	}
 
 	s.checkHangup = func(fd uintptr) {
-		if poll(fd, hangupEvents) {
+		if poll(fd, hangupEvents) != 0 {
 			s.hungUp.Store(true)
 		}
 	}

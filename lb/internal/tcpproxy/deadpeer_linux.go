@@ -13,8 +13,8 @@ const maxRetransmits = 5
 // TCP_USER_TIMEOUT because it would also disconnect a live host whose application stops reading for
 // a while, for example during a large import.
 //
-// A backend that has fully closed its connection is indistinguishable from one that has half-closed
-// it, until it answers a keepalive probe with a reset.
+// It also has the link's Duplex look for a reset that nobody is reading. For example, a backend that has fully
+// closed its connection looks like one that has half-closed it, until it answers a keepalive probe with a reset.
 func (l *link) hasDeadPeer() bool {
 	// An idle link has nothing to retransmit. One check is not enough to tell, because it may have come
 	// just before a write.
@@ -29,8 +29,10 @@ func (l *link) hasDeadPeer() bool {
 		l.quietChecks.Store(0)
 	}
 
-	reset := l.released && server != nil && server.State == unix.BPF_TCP_CLOSE
-	return reset || isUnresponsive(client) || isUnresponsive(server)
+	if l.committed.Load() {
+		l.duplex.Check()
+	}
+	return isUnresponsive(client) || isUnresponsive(server)
 }
 
 func isDelivered(info *unix.TCPInfo) bool {

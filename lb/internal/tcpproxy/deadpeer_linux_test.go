@@ -13,9 +13,9 @@ func TestDeadPeerIsDetectedAfterLinkWasIdle(t *testing.T) {
 	harness.RequirePacketLoss(t)
 	client, clientSide := tcpPair(t)
 	serverSide, _ := tcpPair(t)
-	l := &link{client: clientSide, server: serverSide}
+	l := &link{client: clientSide, server: serverSide, duplex: newDuplex(clientSide, serverSide)}
 	l.committed.Store(true)
-	go l.forward(l.server, l.client, ByClient) // ends when the connections are closed
+	go l.forward(clientIndex) // ends when the connections are closed
 
 	for range 3 {
 		if l.hasDeadPeer() {

@@ -63,9 +63,9 @@ func relayTLS(t *testing.T, l *link, clientConfig, serverConfig *tls.Config) (cl
 
 	clientEnd, clientSide := tcpPair(t)
 	serverSide, serverEnd := tcpPair(t)
-	l.client, l.server = clientSide, serverSide
-	wg.Go(func() { l.forward(l.server, l.client, ByClient) })
-	wg.Go(func() { l.forward(l.client, l.server, ByBackend) })
+	l.client, l.server, l.duplex = clientSide, serverSide, newDuplex(clientSide, serverSide)
+	wg.Go(func() { l.forward(clientIndex) })
+	wg.Go(func() { l.forward(serverIndex) })
 
 	client, server = tls.Client(clientEnd, clientConfig), tls.Server(serverEnd, serverConfig)
 	done := make(chan error, 1)

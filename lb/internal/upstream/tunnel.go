@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/sock"
 	"golang.org/x/sys/unix"
 )
 
@@ -22,12 +23,17 @@ func (t *Trip) tunnel(done RelayFunc) {
 
 	serve := func(client *httpserver.Tunnel) {
 		tracker := &idleTracker{start: time.Now(), timeout: t.req.IdleTimeout}
+		duplex := sock.NewDuplex(
+			sock.Side{Conn: client.Socket(), CloseWrite: client.CloseWrite},
+			sock.Side{Conn: t.conn.Conn.Conn, CloseWrite: t.conn.CloseWrite})
+
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			pipe(t.conn, client, func(deadline time.Time) (batch, error) { return readClient(client, deadline) }, tracker)
+			pipe(duplex, 0, t.conn, func(deadline time.Time) (batch, error) { return readClient(client, deadline) }, tracker)
 		})
-		t.relayed = pipe(client, t.conn, s.readTunnel, tracker)
+		t.relayed = pipe(duplex, 1, client, s.readTunnel, tracker)
 		wg.Wait()
+		duplex.Flush()
 	}
 	t.req.Client.Tunnel(serve, func() { done(t.relayed, s.close()) })
 }
@@ -59,11 +65,6 @@ func (s *stream) readTunnel(deadline time.Time) (b batch, err error) {
 	return b, err
 }
 
-type halfCloser interface {
-	net.Conn
-	CloseWrite() error
-}
-
 // idleTracker records when a tunnel last carried data in either direction.
 type idleTracker struct {
 	start   time.Time
@@ -78,32 +79,37 @@ func (t *idleTracker) deadline() time.Time {
 	return t.start.Add(time.Duration(t.last.Load()) + t.timeout)
 }
 
-// pipe copies from src to dst until it hits EOF or an error, or both directions have been idle for too
-// long. It reads src by calling read, and returns the number of bytes sent.
-func pipe(dst, src halfCloser, read func(deadline time.Time) (batch, error), tracker *idleTracker) (total int64) {
+// pipe copies from one side of duplex to dst until it hits EOF or an error, or both directions have been idle for
+// too long. It reads that side by calling read, and returns the number of bytes sent.
+func pipe(duplex *sock.Duplex, from int, dst net.Conn, read func(deadline time.Time) (batch, error), tracker *idleTracker) (total int64) {
 	for {
 		b, err := read(tracker.deadline())
 		if b.n > 0 {
 			tracker.touch()
 			_ = dst.SetWriteDeadline(tracker.deadline())
-			if b.writeTo(dst) != nil {
-				break
+			if err := b.writeTo(dst); err != nil {
+				if errors.Is(err, os.ErrDeadlineExceeded) {
+					duplex.Abort()
+				}
+				duplex.Stopped(from, nil, err)
+				return total
 			}
 			tracker.touch()
 			total += int64(b.n)
 		}
 
-		if err == io.EOF {
-			_ = dst.CloseWrite()
-			return total
+		switch {
+		case err == nil:
+			continue
+		case err == io.EOF:
+			err = nil
+		case !errors.Is(err, os.ErrDeadlineExceeded):
+		case time.Now().Before(tracker.deadline()): // the other direction is active
+			continue
+		default:
+			err = net.ErrClosed // an idle tunnel has not failed
 		}
-		reverseActive := errors.Is(err, os.ErrDeadlineExceeded) && time.Now().Before(tracker.deadline())
-		if err != nil && !reverseActive {
-			break
-		}
+		duplex.Stopped(from, err, nil)
+		return total
 	}
-
-	_ = dst.Close() // unblock the other direction
-	_ = src.Close()
-	return total
 }
