@@ -7,8 +7,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// fileLimitHint is the fix suggested in warnings about the open file limit.
-const fileLimitHint = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
+// FileLimitHint is the fix suggested in warnings about the open file limit.
+const FileLimitHint = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
 
 // FileLimit returns the process's limit on open files, including sockets. Package syscall has
 // already raised the soft limit to the hard limit at startup.
@@ -39,7 +39,7 @@ func Clamp(requested, available int, setting string, log *zap.Logger) int {
 	granted := min(requested, max(1, available))
 	if granted < requested {
 		log.Warn("the open file limit is too low for "+setting, zap.Int("asked", requested), zap.Int("given", granted),
-			zap.Int("files", FileLimit()), zap.String("remedy", fileLimitHint+", or lower "+setting))
+			zap.Int("files", FileLimit()), zap.String("remedy", FileLimitHint+", or lower "+setting))
 	}
 	return granted
 }

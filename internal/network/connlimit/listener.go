@@ -136,7 +136,7 @@ const tooManyWarning = "too many connections: closing the longest-idle ones, " +
 func (l *Listener) warn(event string, err error) {
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.loggedAt = now
-		hint := fileLimitHint
+		hint := FileLimitHint
 		if l.Setting != "" {
 			hint += ", raise " + l.Setting + " if it is lower"
 		}

@@ -192,16 +192,12 @@ func (f *failure) waitFailure(waited waitResult) (code, message string) {
 		return f.noBackendCode(), "the balancer is shutting down and --drain-timeout (" + settings.DrainTimeout.String() +
 			") has expired; retry the request"
 	case errors.Is(f.obstacle.err, pool.ErrBusy):
-		return protocol.CodeOverloaded, fmt.Sprintf(
-			"all connections to the backend are in use (--backend-connections is %d); retry later",
-			settings.BackendConns)
+		return protocol.CodeOverloaded, "all connections to the backend are in use: " + settings.BackendConnsLimit
 	case errors.Is(f.obstacle.err, errNoSlot):
 		return protocol.CodeOverloaded, "too many writes are in flight; retry later"
 	case errors.Is(f.obstacle.err, upstream.ErrLongRunningLimit):
-		return protocol.CodeOverloaded, fmt.Sprintf(
-			"uploads, WebSockets and long polls, or this client's long-running requests, are using at least half of "+
-				"--backend-connections (%d); retry later or raise the limit",
-			settings.BackendConns)
+		return protocol.CodeOverloaded, "uploads, WebSockets and long polls, or this client's long-running requests, " +
+			"are using at least half of the connections to the backend: " + settings.BackendConnsLimit
 	case f.obstacle.overload != nil:
 		return cmp.Or(f.obstacle.overload.Code, protocol.CodeOverloaded),
 			cmp.Or(f.obstacle.overload.Message, "the leader rejected every attempt at the write; retry later")

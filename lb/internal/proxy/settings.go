@@ -45,7 +45,9 @@ type Settings struct {
 
 	DrainTimeout time.Duration
 
-	BackendConns       int
+	// BackendConnsLimit describes the limit on connections per backend for an error message, and says how to raise it.
+	BackendConnsLimit string
+
 	BackendIdleConns   int           // maximum idle connections per backend
 	BackendIdleTimeout time.Duration // how long an idle connection is kept open
 

@@ -23,7 +23,7 @@ var (
 	ErrLongRunningLimit = errors.New("long-running requests are already using too many backend connections")
 	// ErrEvicted means that a streamed response was aborted to free its backend connection for
 	// another client.
-	ErrEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
+	ErrEvicted = errors.New("the client's long-running requests were using more than half of the connections to the backend " +
 		"while another client was waiting for a connection")
 )
 
