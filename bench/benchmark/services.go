@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // OurProxy is the System of dengine-lb in the results of "make systems". Every other one is a
@@ -69,7 +70,7 @@ func (r Results) MissedServiceTargets() (lines []string) {
 
 		if k == our {
 			isEtcd := k.Endpoint == "etcd" || k.Endpoint == "gateway"
-			if isEtcd && k.Workload == "restart" && pause > maxEtcdRestartPause {
+			if isEtcd && strings.HasSuffix(k.Workload, "restart") && pause > maxEtcdRestartPause {
 				missed("paused for %.0f ms, against a limit of %d", pause, maxEtcdRestartPause)
 			}
 			continue

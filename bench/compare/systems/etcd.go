@@ -67,19 +67,28 @@ func (c *etcdCluster) prepare(name string) event {
 	follower := c.Members[(slices.Index(c.Members, leader)+1)%len(c.Members)]
 	c.admin.Watch(c.admin.Ctx(), "idle") // makes the leader slow to stop, wherever the clients are
 
+	id := c.member(follower).ID
+	moveLeader := func() {
+		c.retry("move the leader", func(ctx context.Context) error { return errorOf(c.admin.MoveLeader(ctx, id)) })
+	}
+	restartLeader := func() {
+		leader.Stop()
+		c.startMember(leader)
+	}
+
 	switch name {
 	case switchover:
-		id := c.member(follower).ID
-		return event{begin: func() {
-			c.retry("move the leader", func(ctx context.Context) error { return errorOf(c.admin.MoveLeader(ctx, id)) })
-		}}
+		return event{begin: moveLeader}
 	case addMember:
 		peerURLs := c.remove(follower)
 		return event{begin: func() { c.add(follower, peerURLs) }}
 	case restart:
+		return event{begin: restartLeader}
+	case movedRestart:
 		return event{begin: func() {
-			leader.Stop()
-			c.startMember(leader)
+			moveLeader()
+			time.Sleep(time.Second) // as the guide says
+			restartLeader()
 		}}
 	case kill:
 		return event{begin: leader.Kill, end: func() { c.startMember(leader) }}

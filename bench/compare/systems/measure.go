@@ -15,6 +15,7 @@ const (
 	switchover   = "switchover"
 	addMember    = "add-member"
 	restart      = "restart"
+	movedRestart = "moved-restart"
 	quickRestart = "quick-restart"
 	kill         = "kill"
 	freeze       = "freeze"
@@ -23,7 +24,7 @@ const (
 
 // allEvents returns the events in the order of a round. The one that takes longest to repair is last.
 func allEvents() []string {
-	return []string{switchover, addMember, restart, quickRestart, kill, freeze, deadHost}
+	return []string{switchover, addMember, restart, movedRestart, quickRestart, kill, freeze, deadHost}
 }
 
 // A system is a service with a leader, together with one of our recipes for it.
@@ -48,6 +49,8 @@ func (s system) has(event string) bool {
 	switch event {
 	case deadHost:
 		return s.needsHosts
+	case movedRestart:
+		return s.name == "etcd" || s.name == "gateway"
 	case quickRestart:
 		return s.name == "redis" // the others never start as a leader
 	}
