@@ -10,6 +10,10 @@ permissions:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tests, generators, browser]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:
@@ -30,7 +34,7 @@ jobs:
           distribution: temurin
           java-version: 25
       # Root is needed to install optional dependencies and to test with network namespaces and full disks.
-      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.part }}
 
   race:
     runs-on: ubuntu-24.04
