@@ -155,6 +155,10 @@ paths:
         To follow a prefix, start with an empty `since`, apply each page to your copy, and ask again
         with the returned `since` and a `wait`. Whenever `more` is false, your copy matches a
         consistent state of the cluster.
+
+        With `Accept: text/event-stream`, the response stays open, and each page of changes is the data
+        of a server-sent event. Generated clients wait for the end of a response, so that form is left
+        out here; see "Watching a prefix" in api.md.
       parameters:
         - $ref: "#/components/parameters/Prefix"
         - $ref: "#/components/parameters/Start"

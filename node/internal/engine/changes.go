@@ -19,11 +19,30 @@ type Changes struct {
 // Reverse. A page is limited to 4 MiB and r.Limit keys (MaxReadKeys by default). The error is
 // kv.ErrTooOld or wraps ErrBehind.
 func (reader Reader) Changes(r Range, since kv.Position) (Changes, error) {
+	return reader.View().Changes(r, since, maxPageBytes)
+}
+
+// A View is one state of the keys. It keeps all of them from being freed, so it must not be held for long.
+type View struct {
+	items kv.Items
+	now   uint64 // cluster time
+}
+
+// View returns the current state.
+func (reader Reader) View() View {
 	items := reader.state.Items()
-	now := items.Now() + reader.state.SinceLastEntry()
+	return View{items, items.Now() + reader.state.SinceLastEntry()}
+}
+
+// Changes is like Reader.Changes, but limits the page's keys and values to maxBytes. It cannot fail if since
+// is zero.
+func (v View) Changes(r Range, since kv.Position, maxBytes int) (Changes, error) {
+	items, now := v.items, v.now
+	paging := r.paging(MaxReadKeys)
+	paging.MaxBytes = maxBytes
 	page := Page{Summary: items.Summarize(r.kvRange()), Index: items.Index()}
 
-	next, more, err := items.ChangesPage(string(r.Prefix), since, r.paging(MaxReadKeys), func(key string, it kv.Item) {
+	next, more, err := items.ChangesPage(string(r.Prefix), since, paging, func(key string, it kv.Item) {
 		page.Items = append(page.Items, newItem(key, it, it.Rev != 0, now))
 	})
 	if errors.Is(err, kv.ErrAhead) {

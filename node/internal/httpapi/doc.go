@@ -17,12 +17,14 @@
 //   - A request is authorized before its body is read, and again afterwards if the token's line has
 //     changed or expired, because a client can take as long as it likes to send the body. Requests
 //     that stay open after that register with Tokens.Guard, which wakes a long poll and resets the
-//     connection of an ordinary route.
+//     connection of a watch or an ordinary route.
 //   - A long poll waits in its handler until its range changes, which costs the least CPU time.
 //     Once many are waiting, further ones are suspended to save memory, and executed again later.
 //     Either way, the token is rechecked. It confirms its state with the leader when it starts,
 //     when it finishes and when the node's role changes. If many polls are open, those that arrive
 //     within 5 ms share one confirmation.
+//   - A watch (watch.go) streams the pages that a series of long polls would return. Watches share
+//     their confirmations and, if they have the same query, their encoded events (watchfeed.go).
 //   - Keys are bytes. The path after /kv/ is percent-decoded but not normalised, so .. and // are
 //     taken literally.
 //   - Every error response to a write states its outcome (Dengine-Outcome), so a balancer knows

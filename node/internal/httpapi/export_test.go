@@ -1,6 +1,8 @@
 package httpapi
 
 import (
+	"time"
+
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/node/internal/engine"
 )
@@ -25,6 +27,16 @@ func (a *API) Server() *httpserver.Server { return a.server }
 
 // LongPolls returns the number of suspended long polls.
 func (a *API) LongPolls() int64 { return a.longPolls.Used() }
+
+// SetWatchTimes replaces the interval between heartbeats and the least lifetime of a watch. No watch may be open.
+func (a *API) SetWatchTimes(heartbeat, minLifetime time.Duration) {
+	a.feeds.mu.Lock()
+	defer a.feeds.mu.Unlock()
+	a.feeds.heartbeat, a.feeds.minLifetime = heartbeat, minLifetime
+}
+
+// WatchMemory returns the bytes that are reserved for the rounds of watches.
+func (a *API) WatchMemory() int64 { return a.feeds.memory.Used() }
 
 // ShareList stands in for a long poll that is slow to send the JSON list of r.
 func (a *API) ShareList(r engine.Range) (body func() string, release func()) {

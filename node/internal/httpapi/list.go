@@ -49,6 +49,9 @@ func (a *API) serveScan(x *httpserver.Exchange, r *request) Response {
 	}
 
 	opts.MinIndex = max(opts.MinIndex, scan.minIndex)
+	if r.wantsWatch() {
+		return a.serveWatch(x, r, scan.Range, opts)
+	}
 	if r.query.value(argSince) != nil {
 		return a.serveChanges(x, r, scan.Range, opts)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -22,8 +23,8 @@ const argQueue = "queue"
 // deadlineStep is the most that a long poll ends early; see pollDeadline.
 const deadlineStep = 50 * time.Millisecond
 
-var errTooManyLongPolls = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
-	"this client has too many long polls open on this node; "+
+var errTooManyWatchers = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
+	"this client has too many watches and long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
 // A readFunc builds a response from the node's current state. If the client is already up to date,
@@ -120,9 +121,8 @@ func pollDeadline(start time.Time, wait time.Duration) time.Time {
 // the request has been suspended or the client has too many long polls open.
 func (a *API) pause(x *httpserver.Exchange, r *request, wait func(context.Context)) (resp Response, ok bool) {
 	client := x.Client()
-	limit := a.limits.Conns - a.limits.Conns/8 // reserve some connections for other requests
-	if !a.longPolls.TryAcquire(client, 1, int64(limit)) {
-		return a.Reject(errTooManyLongPolls), false
+	if !a.admitWatcher(client) {
+		return a.Reject(errTooManyWatchers), false
 	}
 	waitAndRelease := func(ctx context.Context) {
 		defer a.longPolls.Release(client, 1)
@@ -138,6 +138,13 @@ func (a *API) pause(x *httpserver.Exchange, r *request, wait func(context.Contex
 		return Response{}, true
 	}
 	return suspended, false
+}
+
+// admitWatcher reports whether client may open another long poll or watch. If so, the caller must release
+// it from a.longPolls.
+func (a *API) admitWatcher(client netip.Addr) bool {
+	limit := a.limits.Conns - a.limits.Conns/8 // reserve some connections for other requests
+	return a.longPolls.TryAcquire(client, 1, int64(limit))
 }
 
 // awaitNews blocks until the watched range changes or, if waiter is not nil, until the key is absent

@@ -15,7 +15,7 @@ const (
 	classWrite
 )
 
-// responseCounts counts the API's requests and operations by class. It is a prometheus.Collector.
+// responseCounts counts the API's requests and operations by class.
 type responseCounts [classWrite + 1]struct {
 	requests   [6]atomic.Uint64 // indexed by statusDigit
 	operations atomic.Uint64
@@ -35,8 +35,9 @@ func statusDigit(status int) int { return min(status/100, 5) }
 // StatusClass returns the "code" label for an HTTP status, such as "2xx".
 func StatusClass(status int) string { return statusClasses[statusDigit(status)] }
 
-// Collector returns a collector for the request counters, which also cover application routes.
-func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
+// Collector returns a collector for the number of watchers and for the request counters, which also cover
+// application routes.
+func (a *API) Collector() prometheus.Collector { return prometheus.CollectorFunc(a.collect) }
 
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 	"Requests served by the HTTP API, by class and status.", []string{"class", "code"}, nil)
@@ -45,14 +46,16 @@ var operationsDesc = prometheus.NewDesc("dengine_node_operations_total",
 	"Like requests_total, but counts each key in POST /kv/get and each write in POST /kv/batch.",
 	[]string{"class"}, nil)
 
-// Describe implements prometheus.Collector.
-func (r *responseCounts) Describe(ch chan<- *prometheus.Desc) {
-	ch <- requestsDesc
-	ch <- operationsDesc
-}
+var watchersDesc = prometheus.NewDesc("dengine_node_watchers",
+	"Requests that are waiting for changes, by kind: stream or long_poll.", []string{"kind"}, nil)
 
-// Collect implements prometheus.Collector.
-func (r *responseCounts) Collect(ch chan<- prometheus.Metric) {
+func (a *API) collect(ch chan<- prometheus.Metric) {
+	streams := a.feeds.watches.Load()
+	polls := max(0, a.longPolls.Used()-streams)
+	ch <- prometheus.MustNewConstMetric(watchersDesc, prometheus.GaugeValue, float64(streams), "stream")
+	ch <- prometheus.MustNewConstMetric(watchersDesc, prometheus.GaugeValue, float64(polls), "long_poll")
+
+	r := &a.responseCounts
 	for c, name := range []string{"other", "read", "write"} {
 		for digit := 1; digit < len(r[c].requests); digit++ {
 			count := float64(r[c].requests[digit].Load())

@@ -38,7 +38,7 @@ func (a *API) pageResponse(x *httpserver.Exchange, page *engine.Page, size int, 
 }
 
 // maxPageFieldBytes covers a page's fields in either form, except for the text of its cursor or position.
-const maxPageFieldBytes = len(`,"cursor":"","since":"","more":false`)
+const maxPageFieldBytes = len(`,"cursor":"","since":"","more":false,"reset":true`)
 
 // wantsBinaryPage reports whether the client asks for the items in the binary form.
 func (r *request) wantsBinaryPage() bool {
@@ -99,6 +99,7 @@ type pageFormat struct {
 
 	cursor, since string // neither needs escaping
 	more          bool   // only sent with since
+	isReset       bool   // in a watch, the page starts from an empty copy
 	fit           int    // see kvbinary.Header
 }
 
@@ -161,6 +162,9 @@ func appendJSONPage(b []byte, page *engine.Page, format pageFormat) []byte {
 	if format.since != "" {
 		b = appendNextField(b, argSince, []byte(format.since))
 		b = strconv.AppendBool(append(b, `,"more":`...), format.more)
+	}
+	if format.isReset {
+		b = append(b, `,"reset":true`...)
 	}
 	return append(b, "}\n"...)
 }

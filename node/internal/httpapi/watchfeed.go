@@ -1,0 +1,195 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+const (
+	heartbeatInterval   = 3 * time.Second
+	heartbeatRetryDelay = 100 * time.Millisecond // after the leader has failed to confirm the state
+
+	// shareTime is how long a round stays available to other watches. The TTLs in it age meanwhile.
+	shareTime = 100 * time.Millisecond
+
+	// The watches of a busy prefix pause between rounds, for longer if there are many of them. They would
+	// otherwise take the CPU from the writes, only to send more and smaller events.
+	pausePerWatch = 200 * time.Microsecond
+	minPause      = 2 * time.Millisecond
+	maxPause      = 25 * time.Millisecond
+)
+
+// feeds holds what an API's watches share.
+type feeds struct {
+	node                   *engine.Node
+	heartbeat, minLifetime time.Duration // constant, except in tests
+
+	watches atomic.Int64
+	beat    atomic.Pointer[beat]
+	memory  connlimit.Shares // for rounds; see round.reserve
+
+	mu        sync.Mutex
+	byQuery   map[listQuery]*feed
+	isBeating bool // a call to confirm is scheduled or running
+}
+
+// A beat is the leader's latest confirmation of this node's state.
+type beat struct {
+	asked time.Time     // the state includes every write acknowledged before this
+	next  chan struct{} // closed when the beat is replaced
+}
+
+func newFeeds(n *engine.Node) *feeds {
+	all := &feeds{node: n, heartbeat: heartbeatInterval, minLifetime: minWatchLifetime, byQuery: make(map[listQuery]*feed)}
+	all.beat.Store(&beat{next: make(chan struct{})})
+	return all
+}
+
+// join returns the feed for scan. The caller must call leave.
+func (all *feeds) join(scan engine.Range) *feed {
+	q := listQuery{prefix: string(scan.Prefix), limit: scan.Limit, keysOnly: scan.KeysOnly}
+	all.mu.Lock()
+	defer all.mu.Unlock()
+
+	f := all.byQuery[q]
+	if f == nil {
+		scan = engine.Range{Prefix: bytes.Clone(scan.Prefix), Limit: scan.Limit, KeysOnly: scan.KeysOnly}
+		f = &feed{query: q, scan: scan, cluster: all.node.Group.Cluster()}
+		all.byQuery[q] = f
+	}
+	f.watches.Add(1)
+	all.watches.Add(1)
+
+	if !all.isBeating {
+		all.isBeating = true
+		time.AfterFunc(all.heartbeat, all.confirm)
+	}
+	return f
+}
+
+func (all *feeds) leave(f *feed) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.watches.Add(-1)
+	if f.watches.Add(-1) == 0 {
+		delete(all.byQuery, f.query)
+	}
+}
+
+// confirm asks the leader to confirm the state for all watches, and repeats that while there are any.
+func (all *feeds) confirm() {
+	asked := time.Now()
+	_, err := all.node.Reader(context.Background(), engine.ReadOptions{Level: engine.Linearizable})
+
+	delay := heartbeatRetryDelay
+	switch {
+	case err == nil:
+		all.publish(asked)
+		delay = all.heartbeat - time.Since(asked)
+	case all.node.Group.Check(consensus.InService) != nil:
+		all.publish(time.Time{}) // proves nothing, but wakes the watches so that they end
+	}
+
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.isBeating = len(all.byQuery) > 0
+	if all.isBeating {
+		time.AfterFunc(delay, all.confirm)
+	}
+}
+
+func (all *feeds) publish(asked time.Time) {
+	old := all.beat.Swap(&beat{asked: asked, next: make(chan struct{})})
+	close(old.next)
+}
+
+// A feed lets the watches with the same query share their rounds, so that a change is encoded once.
+type feed struct {
+	query   listQuery
+	scan    engine.Range
+	cluster string
+	watches atomic.Int64
+
+	mu     sync.Mutex
+	rounds map[progress]*round // by where they start; all of them were read from the same keys
+	latest kv.Summary          // of those keys
+}
+
+// progress describes a client's copy.
+type progress struct {
+	since        kv.Position
+	seen         kv.Summary // only meaningful if isConsistent
+	isConsistent bool       // this watch has made the copy match a state
+}
+
+// key returns a value that is the same for copies that can take the same round. Two states with the same
+// summary have the same keys, whatever their positions.
+func (p progress) key() progress {
+	if p.isConsistent {
+		return progress{seen: p.seen, isConsistent: true}
+	}
+	return progress{since: p.since}
+}
+
+func (f *feed) positionText(p kv.Position) string { return p.Text(f.cluster, f.query.prefix) }
+
+// minInterval returns the least time between the starts of a watch's rounds.
+func (f *feed) minInterval() time.Duration {
+	return min(max(time.Duration(f.watches.Load())*pausePerWatch, minPause), maxPause)
+}
+
+// nextRound returns the round that takes w to a state that has the summary now or has reached index. It
+// returns nil if there is no memory. The caller must release the round.
+func (f *feed) nextRound(w *watch, now kv.Summary, index uint64) *round {
+	if f.watches.Load() == 1 {
+		return w.readRound()
+	}
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if r := f.rounds[w.at.key()]; r != nil && (r.to.seen == now || r.index >= index) {
+		return r.retain()
+	}
+
+	r := w.readRound()
+	if r == nil {
+		return nil
+	}
+
+	if f.rounds == nil {
+		f.rounds = make(map[progress]*round)
+		time.AfterFunc(shareTime, f.stopSharing)
+	}
+	if r.to.seen != f.latest {
+		f.dropRounds()
+		f.latest = r.to.seen
+	}
+	if old := f.rounds[w.at.key()]; old != nil {
+		old.release()
+	}
+	f.rounds[w.at.key()] = r.retain()
+	return r
+}
+
+func (f *feed) stopSharing() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.dropRounds()
+	f.rounds = nil
+}
+
+// dropRounds requires f.mu. The watches that are still sending a round keep it.
+func (f *feed) dropRounds() {
+	for _, r := range f.rounds {
+		r.release()
+	}
+	clear(f.rounds)
+}
