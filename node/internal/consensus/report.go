@@ -21,6 +21,10 @@ func (g *Group) Changed(epoch string) <-chan struct{} { return g.role.Changed(ep
 // Cluster returns the cluster id, or "" if the node does not belong to a cluster yet.
 func (g *Group) Cluster() string { return g.dir.Identity().Cluster }
 
+// Origin returns the id of the first cluster in the history of the node's data, or "" if the node does
+// not belong to a cluster yet.
+func (g *Group) Origin() string { return g.dir.Identity().Origin().Cluster }
+
 // Term returns this node's current term, or 0 if Raft has not started.
 func (g *Group) Term() uint64 {
 	if c := g.running.Load(); c != nil {

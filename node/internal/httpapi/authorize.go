@@ -28,12 +28,30 @@ func (a *API) checkCluster(h *http1.Head) error {
 	return nil
 }
 
+// errWrongOrigin is not a 503, which a balancer would take for a fault of the node, or a 412, which
+// HAProxy would take for the stored result of a retried write.
+var errWrongOrigin = protocol.NewProblem(http.StatusBadRequest, "wrong_origin",
+	"this address leads to a different cluster than the one that the client was using; "+
+		"correct the client's addresses, or restart it if the cluster was replaced")
+
+// checkOrigin returns errWrongOrigin if the client was using a cluster that is unrelated to this one.
+func (a *API) checkOrigin(r *request) error {
+	want := r.fields[fieldIfOrigin]
+	if len(want) == 0 || string(want) == "*" {
+		return nil
+	}
+	if origin := a.node.Group.Origin(); origin != "" && origin != string(want) {
+		return errWrongOrigin
+	}
+	return nil
+}
+
 // parseAndAuthorize parses a request and looks up its token. If the path contains a key, it also
 // checks that the client may access it. All other permissions are checked when the body is decoded,
 // since the keys may be in there.
 func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	parseErr := r.parse(h)
-	if err := cmp.Or(a.checkCluster(h), parseErr); err != nil {
+	if err := cmp.Or(a.checkCluster(h), a.checkOrigin(r), parseErr); err != nil {
 		return err
 	}
 	if a.kvDisabled && r.route.class != classOther {

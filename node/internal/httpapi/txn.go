@@ -85,7 +85,11 @@ func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 		}
 
 		conditions++
-		rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
+		digits := strings.Trim(string(text), `"`)
+		if digits == "0" { // the zero Summary requires the key to be absent
+			return nil
+		}
+		rev, err := strconv.ParseUint(digits, 10, 64)
 		if err != nil || rev == 0 {
 			return badInput("etag", `%.100q is not the ETag of a key, such as "\"49\""`, text)
 		}
