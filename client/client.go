@@ -14,8 +14,10 @@
 // address. A write is executed only once, no matter how often it is retried. Callers therefore see no
 // error when the leader dies, and do not need their own retry logic.
 //
-// The exception is a balancer that responds with other_cluster, because the nodes have lost their data.
-// The client then uses only that address until it serves a call again.
+// Once a cluster has answered, the client does not fail over to an address that leads to an unrelated
+// one. It does follow a recovered or restored cluster, and a new one at the address that it was using.
+// If a balancer responds with other_cluster, because the nodes have lost their data, the client uses
+// only that address until it serves a call again.
 //
 // A call fails with [ErrUnavailable] when its context is done or [Config.Timeout] expires, whichever
 // comes first. If a write may have been executed anyway, the error also matches [ErrOutcomeUnknown].
@@ -97,6 +99,7 @@ type Client struct {
 	timeout     time.Duration
 	consistency Consistency
 	rotation    rotation
+	origins     originGuard
 	pool        *seriesPool
 	lastStreak  atomic.Pointer[streak] // set by Lock.Release
 	largeKeys   largeKeys
@@ -148,11 +151,14 @@ func New(cfg Config) (*Client, error) {
 	}
 
 	addresses := cfg.URLs
+	requireScheme := token != "" && !requireTLS
 	if len(addresses) == 0 {
-		addresses = strings.Split(cmp.Or(os.Getenv("DENGINE_URL"), "127.0.0.1:8080"), ",")
+		list := os.Getenv("DENGINE_URL")
+		addresses = strings.Split(cmp.Or(list, "127.0.0.1:8080"), ",")
+		requireScheme = requireScheme && list != ""
 	}
 	for _, address := range addresses {
-		rawURL, err := parseAddress(address, requireTLS)
+		rawURL, err := parseAddress(address, requireTLS, requireScheme)
 		if err != nil {
 			return nil, err
 		}

@@ -19,7 +19,9 @@ import (
 // failing that, to the balancer on this machine. Printing or logging it with log/slog omits the token.
 type Config struct {
 	// URLs lists the balancers or nodes to connect to, each as HOST:PORT or a URL. It defaults to the
-	// comma-separated list in DENGINE_URL, or to 127.0.0.1:8080 if that is unset.
+	// comma-separated list in DENGINE_URL, or to 127.0.0.1:8080 if that is unset. With a token and no
+	// Certs, each address must start with https:// or http://, so that the token is never sent
+	// unencrypted by mistake.
 	URLs []string
 
 	// Token is the access token's secret. It defaults to DENGINE_TOKEN.
@@ -89,7 +91,7 @@ func redact(text string) string {
 
 // parseAddress returns the base URL for one of Config.URLs. It contains no secret, so errors can quote
 // it.
-func parseAddress(address string, requireTLS bool) (string, error) {
+func parseAddress(address string, requireTLS, requireScheme bool) (string, error) {
 	rawURL := strings.TrimRight(strings.TrimSpace(address), "/")
 	switch {
 	case strings.Contains(rawURL, "://"):
@@ -108,6 +110,9 @@ func parseAddress(address string, requireTLS bool) (string, error) {
 	case requireTLS && !strings.HasPrefix(strings.ToLower(rawURL), "https:"):
 		return "", fmt.Errorf("url %q is unencrypted, but certificates are configured; use https://, or unset certs and DENGINE_CERTS",
 			address)
+	case requireScheme && !strings.Contains(address, "://"):
+		return "", fmt.Errorf("url %q has no scheme, so the token could be sent unencrypted by mistake; "+
+			"set DENGINE_CERTS or use https:// for TLS, or use %s if the cluster has no TLS", address, rawURL)
 	}
 	return rawURL, nil
 }

@@ -17,7 +17,7 @@ var testSecret = "dng_" + strings.Repeat("s3cr", 11)[:43]
 
 func TestPrintedClientAndConfigOmitSecret(t *testing.T) {
 	t.Parallel()
-	cfg := client.Config{URLs: []string{"a:1"}, Token: testSecret}
+	cfg := client.Config{URLs: []string{"https://a:1"}, Token: testSecret}
 	db := clientFor(t, cfg)
 	mistaken := client.Config{URLs: []string{"http://ops:s3cr@a", "a?token=s3cr", testSecret}, Certs: testSecret}
 
@@ -38,10 +38,10 @@ func TestPrintedClientAndConfigOmitSecret(t *testing.T) {
 }
 
 // A configTester returns the error from creating a client, or "" if there is none.
-type configTester func(url, certs string) string
+type configTester func(url, certs, token string) string
 
-func goConfigError(url, certs string) string {
-	if _, err := client.New(client.Config{URLs: []string{url}, Certs: certs}); err != nil {
+func goConfigError(url, certs, token string) string {
+	if _, err := client.New(client.Config{URLs: strings.Fields(url), Certs: certs, Token: token}); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -54,8 +54,8 @@ func TestSettingsAreChecked(t *testing.T) {
 
 func settingsAreCheckedInPython(f *fixture) {
 	c := f.connect(f.url)
-	checkSettings(f.t, func(url, certs string) string {
-		reply := c.run("evaluate " + escape(fmt.Sprintf("dengine.Client(%q, certs=%q) and None", url, certs)))
+	checkSettings(f.t, func(url, certs, token string) string {
+		reply := c.run("evaluate " + escape(fmt.Sprintf("dengine.Client(%q.split(), %q, %q) and None", url, token, certs)))
 		return strings.TrimPrefix(reply, "None")
 	})
 }
@@ -94,12 +94,26 @@ func checkSettings(t *testing.T, newClient configTester) {
 		{"http://a:1/" + testSecret, "", "DENGINE_TOKEN"},
 		{testSecret, "", "DENGINE_TOKEN"},
 	} {
-		got := newClient(tt.url, tt.certs)
+		got := newClient(tt.url, tt.certs, "")
 		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
 			t.Errorf("url %q, certs %q: error = %q, want %q", tt.url, tt.certs, got, tt.want)
 		}
 		if strings.Contains(got, "s3cr") {
 			t.Errorf("the error %q contains the secret", got)
+		}
+	}
+
+	// With a token, the user must say whether to use TLS.
+	for _, tt := range []struct{ urls, certs, want string }{
+		{"a:1", "", "no scheme"},
+		{"https://a:1 b:1", "", "no scheme"},
+		{"http://a:1 https://b:1", "", ""},
+		{"a:1", dir, ""},
+		{"", "", ""},
+	} {
+		got := newClient(tt.urls, tt.certs, testSecret)
+		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+			t.Errorf("urls %q, certs %q and a token: error = %q, want %q", tt.urls, tt.certs, got, tt.want)
 		}
 	}
 }

@@ -39,6 +39,7 @@ var (
 var (
 	errTooOld          = errors.New("the position of the watch is too old")
 	errOtherCluster    = errors.New("the balancer's backends form another cluster")
+	errWrongOrigin     = errors.New("the address leads to another cluster")
 	errKeyReused       = errors.New("the write's series has moved on")
 	errNoRoomForSeries = errors.New("the cluster has no room for a new series")
 )
@@ -72,6 +73,8 @@ func (e *Error) Is(target error) bool {
 		return target == errTooOld
 	case "other_cluster":
 		return target == errOtherCluster
+	case "wrong_origin":
+		return target == errWrongOrigin
 	case "idempotency_key_reused":
 		return target == errKeyReused
 	case "deduplication_full", "idempotency_share_exceeded":

@@ -2,6 +2,8 @@ package client_test
 
 import (
 	"fmt"
+	"io"
+	"net/http"
 	"net/url"
 	"strings"
 
@@ -67,4 +69,11 @@ func itemsHaveTheirTTL(f *fixture) {
 	// Programs unpack and compare items, which the TTL must not affect.
 	evaluate(`[key[-1] for key, value, etag in db.list("@")]`, "['a', 'b']")
 	evaluate(`db.get("@a") == dengine.Item(*db.get("@a"))`, "True")
+}
+
+func overdueTTLIsNotZero(f *fixture) {
+	server := f.movableAddress(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, `{"items":[{"key":"a","value":"","etag":"\"1\"","ttl":"0.0s"}]}`)
+	})
+	f.connect(server.url).want("evaluate "+escape(`0 < next(db.list()).ttl < 0.1`), "True")
 }

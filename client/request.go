@@ -50,6 +50,7 @@ type request struct {
 	idempotencyKey string  // optional; shared by all attempts
 	id             writeID // the source of idempotencyKey or batchKey, if any
 	ifNoneMatch    uint64  // ETag for the If-None-Match header; omitted if zero
+	ifOrigin       string  // the If-Dengine-Origin header, set for each attempt; omitted if empty
 
 	failsIfTableFull bool // don't wait for room in the deduplication table
 

@@ -38,6 +38,15 @@ func (r *rotation) pin(i int) {
 	r.pinned = true
 }
 
+// unpin ends a pin at address i, which will never serve this client.
+func (r *rotation) unpin(i int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if i == r.current {
+		r.pinned = false
+	}
+}
+
 // allowed returns i, unless the client is pinned to another address.
 func (r *rotation) allowed(i int) int {
 	r.mu.Lock()

@@ -139,8 +139,18 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 		r.onStart(w)
 	}
 
+	known := c.origins.last.Load()
+	if len(c.urls) > 1 {
+		r.ifOrigin = known.requiredAt(server)
+	}
+
 	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, trace), server, r, w.progress)
 	resp.delivery = w.stop()
+	if isWrongOrigin(resp) {
+		resp.status = http.StatusServiceUnavailable // it says only that this address is of no use
+	} else if r.ifOrigin != "" {
+		c.origins.record(known, server, resp)
+	}
 
 	switch {
 	case resp.staleConn && resp.unsent:
@@ -187,6 +197,9 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	}
 	if r.ifNoneMatch != 0 {
 		req.Header.Set("If-None-Match", `"`+strconv.FormatUint(r.ifNoneMatch, 10)+`"`)
+	}
+	if r.ifOrigin != "" {
+		req.Header.Set("If-Dengine-Origin", r.ifOrigin)
 	}
 	if token := c.token(); token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)

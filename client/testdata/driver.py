@@ -150,7 +150,7 @@ def run(verb, key="", value="", extra=""):
     if verb == "count-zeros":
         return f"{db.get(key).value.count(0)} {next(db.list(key)).value.count(0)}"
     if verb == "add":
-        return str(db.add(key, int(value), ttl=float(extra or 0)))
+        return str(db.add(key, int(value), ttl=float(extra or 0) or None))
     if verb == "delete-prefix":
         try:
             return str(db.delete_prefix(key))
@@ -193,7 +193,7 @@ def run(verb, key="", value="", extra=""):
         except KeyboardInterrupt:
             return "interrupted"
     elif verb == "put":
-        db.put(key, value, ttl=0)
+        db.put(key, value)
     elif verb == "put-in-background":
         concurrent.futures.ThreadPoolExecutor(1).submit(db.put, key, value)
     elif verb == "put-bytes":

@@ -39,7 +39,8 @@ class Client:
         url gives the addresses of balancers or nodes, as a list or a comma-separated string. token is the
         access token's secret. certs is the path of ca.crt or its directory; if set, all addresses use TLS,
         and http:// is an error. They default to DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and
-        DENGINE_CERTS. ca.crt is read only once, so restart your application after changing the cluster's CA.
+        DENGINE_CERTS. With a token and no certs, each address must start with https:// or http://. ca.crt is
+        read only once, so restart your application after changing the cluster's CA.
 
         timeout limits the total duration of a call, including retries; None means no limit. The default is
         long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
@@ -50,9 +51,9 @@ class Client:
         but may miss recent writes, so do not use it for data protected by a lock. Locks, registrations,
         watches and wait are always linearizable.
         """
-        url = url or os.environ.get("DENGINE_URL") or "127.0.0.1:8080"
         token = token or os.environ.get("DENGINE_TOKEN", "")
         certs = certs or os.environ.get("DENGINE_CERTS")
+        url = url or os.environ.get("DENGINE_URL") or f"{'https' if certs else 'http'}://127.0.0.1:8080"
 
         if not isinstance(token, str):
             raise TypeError(f"token is {type(token).__name__}: want str")
@@ -65,7 +66,7 @@ class Client:
             raise TypeError(f"url is {type(url).__name__}: want str or a list of str, such as 'lb1:8080,lb2:8080'")
 
         addresses = url.split(",") if isinstance(url, str) else url
-        self._cluster = Cluster([Server(address, certs) for address in addresses], token, to_timeout(timeout))
+        self._cluster = Cluster([Server(address, certs, bool(token)) for address in addresses], token, to_timeout(timeout))
         self._consistency = consistency
         self._poll_unfinished = False  # a wait has started to poll, and none has seen a change since
 
@@ -83,7 +84,7 @@ class Client:
             if_absent: bool = False) -> int:
         """Stores a value and returns its ETag.
 
-        The key expires after ttl, which must be at least a second, or never if ttl is None or 0. If etag is
+        The key expires after ttl, which must be at least a second, or never if ttl is None. If etag is
         given, the key must have that ETag. If etag is 0 or if_absent is true, the key must not exist. See
         txn() for possible errors.
         """

@@ -12,7 +12,7 @@ from typing import Any, Mapping
 from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak, UninterpretableResponse
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
 from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
-from ._values import Data, Duration, Item, encode_txn, to_bytes, to_item, to_key, to_seconds
+from ._values import OVERDUE_TTL, Data, Duration, Item, encode_txn, to_bytes, to_item, to_key, to_seconds
 from ._writes import close_abandoned
 
 # Fractions of the TTL, measured from when the last renewal was first sent.
@@ -216,7 +216,7 @@ class Lease:
                 item, queued = self.get(deadline, stop)
             except Unavailable as error:
                 return error
-            if item and item.value != self._value and item.ttl == 0 and not tried_overdue:
+            if item and item.value != self._value and item.ttl == OVERDUE_TTL and not tried_overdue:
                 # In a burst of expiring keys, it takes a write to remove this one.
                 item, tried_overdue = None, True
             if item and item.value != self._value:

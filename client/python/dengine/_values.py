@@ -15,6 +15,9 @@ Duration = Union[float, datetime.timedelta]
 # The default for etag. None would let "item.etag if item else None" drop the condition unnoticed.
 UNCONDITIONAL = sentinel("UNCONDITIONAL")
 
+# The TTL of a key that is about to expire. Nodes round it to zero, which a caller could take for no TTL.
+OVERDUE_TTL = 0.001
+
 _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch")
 _RESULT_FIELDS = {"put_base64": ["etag"], "add_base64": ["value"], "delete_prefix_base64": ["deleted"]}
 
@@ -32,8 +35,8 @@ class Item(_ItemFields):
     revisions increase with every write to the cluster. Keys are decoded with errors="surrogateescape", so
     even a key that is not valid UTF-8 can be passed back to any method.
 
-    ttl is the number of seconds that the key had left when it was read, or None if it doesn't expire. It is
-    not part of the tuple, so two reads of the same revision are equal.
+    ttl is the number of seconds that the key had left when it was read, which is never 0, or None if it
+    doesn't expire. It is not part of the tuple, so two reads of the same revision are equal.
     """
 
     ttl: float | None = None
@@ -82,6 +85,13 @@ def to_timeout(timeout: Duration | None) -> float:
     return seconds
 
 
+def _to_ttl(ttl: Duration) -> float:
+    seconds = to_seconds(ttl, "ttl")
+    if seconds == 0:
+        raise ValueError("ttl is 0: want at least 1 second, or None for a key that never expires")
+    return seconds
+
+
 def to_int(number: int, name: str) -> int:
     if isinstance(number, bool) or not isinstance(number, int):
         raise TypeError(f"{name} is {type(number).__name__}: want int")
@@ -124,9 +134,8 @@ def encode_op(op: Mapping[str, Any]) -> dict[str, Any]:
         elif name == "by":
             encoded[name] = to_int(value, name)
         elif name == "ttl":
-            seconds = 0 if value is None else to_seconds(value, name)
-            if seconds:
-                encoded[name] = f"{seconds:.3f}s"
+            if value is not None:
+                encoded[name] = f"{_to_ttl(value):.3f}s"
         else:
             encoded[name] = value
     return encoded
@@ -169,7 +178,7 @@ def to_item(fields: Mapping[str, Any]) -> Item:
 def with_ttl(item: Item, ttl: str | None) -> Item:
     """Sets an item's TTL from the API's form, such as "7.2s", and returns the item."""
     if ttl:
-        item.ttl = float(ttl.removesuffix("s"))
+        item.ttl = max(float(ttl.removesuffix("s")), OVERDUE_TTL)
     return item
 
 
