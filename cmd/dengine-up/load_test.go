@@ -28,11 +28,13 @@ func TestLoadWithholdsTokenIfUserExpectsTLS(t *testing.T) {
 	}))
 	defer server.Close()
 	s := newSession(t)
-	load := "DENGINE_TOKEN=dng_secret dengine-up load --for 1s --at " + server.Listener.Addr().String() + " /"
+	const loadAt = "DENGINE_TOKEN=dng_secret dengine-up load --for 1s --at "
+	load := loadAt + server.URL + " /"
 
+	s.expect(1, loadAt+server.Listener.Addr().String()+" /", "no scheme")
 	s.expect(0, "DENGINE_CERTS=certs "+load, "not sending DENGINE_TOKEN unencrypted")
 	if sawToken.Load() {
-		t.Error("load sent the token unencrypted although DENGINE_CERTS is set")
+		t.Error("load sent the token unencrypted although the user may expect TLS")
 	}
 
 	s.run(0, load)

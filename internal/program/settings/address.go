@@ -22,6 +22,16 @@ func ParseAddress(s string) (string, error) { return parseURL(s, "http") }
 // returns either HOST:PORT or https://HOST:PORT.
 func ParseServer(s string) (string, error) { return parseURL(s, "http", "https") }
 
+// RequireScheme checks an address that is about to receive a token without TLS. It returns an error
+// unless the user has asked for that with http://, because they may only have forgotten --certs.
+func RequireScheme(s string) error {
+	if strings.Contains(s, "://") {
+		return nil
+	}
+	return fmt.Errorf("%q has no scheme, so the token could be sent unencrypted by mistake; "+
+		"add --certs for TLS, or use http://%s if the cluster has no TLS", s, strings.TrimSpace(s))
+}
+
 func parseURL(s string, schemes ...string) (string, error) {
 	s = strings.TrimSpace(s)
 	if !strings.Contains(s, "://") {

@@ -161,7 +161,8 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
 		{[]string{"delete", "v/", "--prefix"}, 1, ""},
 		{[]string{"delete", "v/n", "--if-locked"}, 1, ""}, // not running under the lock command
-		{[]string{"put", "v/n", "2", "--ttl", "0"}, 0, ""},
+		{[]string{"put", "v/n", "2", "--ttl", "0"}, 1, ""},
+		{[]string{"put", "v/n", "2"}, 0, ""},
 		{[]string{"get", "v/n", "--consistency", "weak"}, 1, ""},
 		{[]string{"get", "v/n", "--timeout", "0"}, 1, ""},
 		{[]string{"delete", oddKey, "--certs", "missing"}, 1, ""}, // --certs is also a node setting

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -60,5 +61,32 @@ func TestCommandsWithCertificatesRefusePlainHTTP(t *testing.T) {
 	start(t, url, "backup", "--certs", dir, "--at", url).wantExit(1, "")
 	if n := requests.Load(); n != 0 {
 		t.Errorf("%d requests were sent unencrypted, want none", n)
+	}
+}
+
+func TestTokenWithoutCertificatesRequiresScheme(t *testing.T) {
+	t.Setenv("DENGINE_TOKEN", "dng_secret")
+	url, requests := startFake(t, http.StatusTeapot, "", "")
+	address := strings.TrimPrefix(url, "http://")
+
+	start(t, address, "kv", "get", "a").wantExit(1, "")
+	start(t, url, "kv", "--url", address, "get", "a").wantExit(1, "")
+	start(t, address, "lock", "a", "--", "true").wantExit(1, "")
+	if n := requests.Load(); n != 0 {
+		t.Errorf("%d requests were sent unencrypted, want none", n)
+	}
+
+	start(t, url, "kv", "get", "a").wantExit(1, "")
+	if requests.Load() == 0 {
+		t.Error("no request was sent to an address with a scheme")
+	}
+}
+
+func TestZeroTTLIsRefused(t *testing.T) {
+	url, requests := startFake(t, http.StatusTeapot, "", "")
+	start(t, url, "kv", "put", "--ttl", "0s", "a", "1").wantExit(1, "")
+	start(t, url, "kv", "add", "--ttl", "0", "a").wantExit(1, "")
+	if n := requests.Load(); n != 0 {
+		t.Errorf("%d requests were sent, want none", n)
 	}
 }

@@ -84,7 +84,7 @@ func TestTokenIsSentUnencryptedOnlyIfNeededAndExpected(t *testing.T) {
 			}))
 			defer server.Close()
 
-			err := runCommand(t, tt.command, "--at", server.Listener.Addr().String())
+			err := runCommand(t, tt.command, "--at", server.URL)
 			if !strings.Contains(fmt.Sprint(err), "418") {
 				t.Fatalf("error = %v, want the server's status", err)
 			}
@@ -118,7 +118,9 @@ func TestCommandsReachNodeThatRequiresToken(t *testing.T) {
 		certsEnv, certsFlag string
 		wantErr             string
 	}{
-		{name: "backup without TLS", command: "backup", at: plainAdmin},
+		{name: "backup without TLS", command: "backup", at: "http://" + plainAdmin},
+		{name: "backup without a scheme", command: "backup", at: tlsAdmin, wantErr: "no scheme"},
+		{name: "transfer without a scheme", command: "transfer", at: tlsAdmin, wantErr: "no scheme"},
 		{name: "backup that expects TLS", command: "backup", at: plainAdmin, certsEnv: dir, wantErr: "DENGINE_CERTS unset"},
 		{name: "backup without --certs", command: "backup", at: tlsAdmin, certsEnv: dir, wantErr: "add --certs"},
 		{name: "backup over TLS", command: "backup", at: tlsAdmin, certsEnv: dir, certsFlag: dir},
