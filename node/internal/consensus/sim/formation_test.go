@@ -310,8 +310,9 @@ func TestUnusedRecoveryYieldsToResumedCluster(t *testing.T) {
 		c.kill(0, 1, 2)
 		time.Sleep(time.Second)
 		c.recover(2)
-		c.start(0, 2)
-		c.awaitFence(0)
+		c.partition(0, 1)
+		c.start(0, 1, 2)
+		c.awaitFence(0, 1)
 		c.awaitReady(checkInterval, 2)
 	})
 }
@@ -321,6 +322,7 @@ func TestRecoverRefusesFencedNode(t *testing.T) {
 	simulate(t, options{}, func(c *cluster) {
 		c.kill(0, 1, 2)
 		c.recover(0)
+		c.serveBriefly(0)
 		c.start(0, 1)
 		c.awaitFence(1)
 		c.kill(0, 1)

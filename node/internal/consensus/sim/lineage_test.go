@@ -361,10 +361,14 @@ func TestSuccessorThatHasActedNeverYields(t *testing.T) {
 			c.kill(c.spareHost())
 		},
 		"fenced a node": func(c *cluster) {
-			c.refuse(0, 4) // or n1 would learn that the other three are a majority, and wait
-			c.start(4)
+			for i := 1; i < 4; i++ {
+				c.partition(i, without(c.initialMembers()[1:], i)...) // so that they answer, but cannot resume
+				c.refuse(i, 0)
+			}
+			c.start(1, 2, 3, 4)
 			c.awaitFence(4)
-			c.kill(4)
+			c.kill(1, 2, 3, 4)
+			c.heal()
 		},
 	} {
 		run(t, name, options{nodes: 5}, func(c *cluster) {

@@ -103,7 +103,7 @@ func TestPredecessorThatResumesDuringCheckIsNotFenced(t *testing.T) {
 
 // The first old node to call missed the resumption, so it has nothing to tell. Once fenced, it would fence
 // the nodes that have the write.
-func TestIdleSuccessorDoesNotFenceWhileUnheardVotersCouldHaveResumed(t *testing.T) {
+func TestIdleSuccessorDoesNotFenceNodeThatMissedResumption(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		voters           int
@@ -150,24 +150,75 @@ func TestIdleSuccessorDoesNotFenceWhileUnheardVotersCouldHaveResumed(t *testing.
 	}
 }
 
-// A lone old node of five proves nothing, but it is fenced once the doubt is gone or no longer matters.
+// The old nodes can call the successor, but it cannot reach them, as if their names did not resolve.
+func TestIdleSuccessorDoesNotFenceCallersThatItCannotAsk(t *testing.T) {
+	t.Parallel()
+	for name, supersede := range map[string]func(c *cluster, saved []byte){
+		"recovered": func(c *cluster, _ []byte) { c.recover(0) },
+		"restored":  func(c *cluster, saved []byte) { c.restore(0, saved) },
+	} {
+		run(t, name, options{}, func(c *cluster) {
+			saved := c.backup(0)
+			c.kill(0, 1, 2)
+			supersede(c, saved)
+			c.start(1, 2)
+			c.put(1, "late", []byte("v"))
+			c.kill(1, 2)
+
+			c.refuse(0, 1, 2)
+			c.start(0)
+			c.awaitReady(slowLimit, 0)
+			c.start(1, 2)
+			c.mustNotHappen("an old node was fenced", func() bool { return c.isFenced(1) || c.isFenced(2) })
+
+			c.heal()
+			c.awaitYield(slowLimit, 0)
+			c.wantValue(1, "late", "v")
+		})
+	}
+}
+
+// A trial restore that lists only itself has nobody to ask.
+func TestIdleSuccessorThatKnowsNoOldNodeDoesNotFence(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{}, func(c *cluster) {
+		saved := c.backup(0)
+		c.kill(2)
+		c.trialRestore(2, saved)
+
+		c.mustNotHappen("an old node was fenced", func() bool { return c.isFenced(0) || c.isFenced(1) })
+		c.put(0, "a", []byte("v"))
+	})
+}
+
+// A lone old node proves nothing, so the successor keeps serving. It fences that node once the doubt is
+// gone or no longer matters.
 func TestSuccessorFencesOldNodeThatCalledTooEarly(t *testing.T) {
 	t.Parallel()
 	for name, settle := range map[string]func(c *cluster){
-		"another old node returns": func(c *cluster) { c.start(3) },
-		"a client writes":          func(c *cluster) { c.put(0, "new", []byte("v")) },
+		"the last old node returns": func(c *cluster) {
+			c.heal()
+			c.partition(1, 2) // so that they cannot resume
+			c.start(1)
+		},
+		"a client writes": func(c *cluster) { c.put(0, "new", []byte("v")) },
 	} {
-		run(t, name, options{nodes: 5}, func(c *cluster) {
-			c.kill(c.initialMembers()...)
+		run(t, name, options{}, func(c *cluster) {
+			c.put(0, "old", []byte("v"))
+			c.kill(0, 1, 2)
 			time.Sleep(time.Second)
 			c.recover(0)
 			c.partition(0, 1) // a dead host, which makes every check slow
-			c.start(0, 4)
+			c.start(0, 2)
 			c.awaitReady(slowLimit, 0)
 			time.Sleep(time.Minute)
+			c.wantValue(0, "old", "v")
+			if c.isFenced(2) {
+				c.t.Error("n3 was fenced before n2 had answered")
+			}
 
 			settle(c)
-			c.awaitFence(4)
+			c.awaitFence(2)
 			c.put(0, "later", []byte("v"))
 		})
 	}

@@ -24,9 +24,7 @@ type Guard struct {
 	rivalsKnown chan struct{}               // closed once the first check for rivals has ended
 	minuteLog   *zap.Logger
 
-	// BeforeSuccession fills askingPredecessor while it asks, which also guards lastAnswers.
-	askingPredecessor chan struct{}
-	lastAnswers       map[string]membership.Neighbour // by address, if they listed any members
+	askingPredecessor chan struct{} // full while BeforeSuccession is asking
 
 	// These belong to CheckRivals and then to Run.
 	rivals []membership.Neighbour
@@ -63,7 +61,7 @@ type Node interface {
 func NewGuard(r *Record, cfg GuardConfig) *Guard {
 	g := &Guard{
 		Record: r, GuardConfig: cfg, rivalsKnown: make(chan struct{}), minuteLog: logs.OncePerMinute(r.cfg.Log),
-		askingPredecessor: make(chan struct{}, 1), lastAnswers: make(map[string]membership.Neighbour),
+		askingPredecessor: make(chan struct{}, 1),
 	}
 	r.cfg.Standing.When(standing.CheckingFence, "", func() bool { return g.fenceChecks.Load() > 0 })
 	r.cfg.Standing.When(standing.CheckingRivals, lookingForRivals, g.isLookingForRivals)

@@ -63,11 +63,7 @@ func (g *Guard) askIfResumed(addrs []string) (others []membership.Neighbour, ans
 			return // a node can have two addresses
 		}
 
-		n := toNeighbour(resp)
-		others = append(others, n)
-		if len(n.Members) > 0 {
-			g.lastAnswers[addr] = n
-		}
+		others = append(others, toNeighbour(resp))
 		if old, _ := self.ResumedPredecessor(others); old != nil {
 			resumed = true
 			cancel()
@@ -81,8 +77,8 @@ func (g *Guard) viewpoint() membership.Viewpoint {
 	return membership.Viewpoint{
 		Neighbour: self,
 		Removed:   slices.DeleteFunc(slices.Clone(self.Listed), func(name string) bool { return !g.IsRemoved(name) }),
-		Addr:      g.Local.Raft,
 		Ancestors: g.cfg.Dir.Identity().PredecessorIDs(),
+		Abandoned: g.cfg.Dir.Identity().Abandoned,
 	}
 }
 
@@ -96,15 +92,16 @@ func (g *Guard) neighbours() (others []membership.Neighbour) {
 }
 
 func toNeighbour(resp peer.DiscoveryResponse) membership.Neighbour {
+	server, _ := membership.ParseServer(resp.Address) // an invalid address matches none
 	return membership.Neighbour{
 		Self:       membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: resp.Name},
+		Addr:       server.Raft,
 		Origin:     cmp.Or(resp.Origin, resp.Cluster),
 		Generation: resp.Generation,
 		Listed:     resp.Names,
 		Future:     resp.FutureNames,
 		Members:    slices.Collect(maps.Values(resp.Members)),
 		Addrs:      resp.MemberAddrs,
-		Learners:   resp.Learners,
 		HasLeader:  resp.IsLeader || resp.LeaderAddr != "",
 		LedAt:      resp.LedAt,
 		Superseded: resp.Superseded,

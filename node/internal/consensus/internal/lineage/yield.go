@@ -41,14 +41,13 @@ func (g *Guard) BeforeSuccession() error {
 		return err
 	}
 
-	// The caller may have missed a resumption, and would pass its fence on to the nodes that took part.
-	// Earlier answers still tell us who the voters are, in case the caller has stopped in the meantime.
-	for _, old := range g.lastAnswers {
-		if g.mayYield.Load() && g.viewpoint().HasUnheardMajority(old, heard) {
-			g.minuteLog.Warn("not fencing an old node yet, because a majority of its cluster may have resumed without it; "+
-				`see "Old nodes that return" in docs/operating/fences.md`, zap.String("member", old.Name))
-			return errAskingPredecessor
-		}
+	// A fence spreads among the old nodes, and any that has not answered may know of a resumption. If none
+	// has, we don't even know the caller.
+	unheard := g.viewpoint().Unheard(heard)
+	if g.mayYield.Load() && (len(unheard) > 0 || len(heard) == 0) {
+		g.minuteLog.Warn("not fencing an old node until every node has answered or a client writes here, because its cluster may have resumed; "+
+			`see "Old nodes that return" in docs/operating/fences.md`, zap.Strings("unanswered", unheard))
+		return errAskingPredecessor
 	}
 	return g.BeforeActing()
 }

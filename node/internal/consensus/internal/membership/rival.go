@@ -5,13 +5,13 @@ import "slices"
 // A Neighbour is what a listed node reports about the cluster that it belongs to.
 type Neighbour struct {
 	Self
+	Addr       string   // its Raft address
 	Origin     string   // see datadir.Identity
 	Generation uint64   // see datadir.Identity
 	Listed     []string // names of the initial members in the node's settings
 	Future     []string // names that extend the pattern of Listed, and ours if the node's cluster has removed it
 	Members    []string // names of the members in the node's log; empty while it is loading
 	Addrs      []string // Raft addresses of those members
-	Learners   []string // names of those that don't vote
 	HasLeader  bool
 	LedAt      uint64 // when the cluster last had a leader as far as the node knows, in Unix microseconds
 	Superseded bool   // the node is fenced
@@ -20,8 +20,8 @@ type Neighbour struct {
 // A Viewpoint describes the node that is judging its neighbours.
 type Viewpoint struct {
 	Neighbour
-	Addr      string   // its Raft address
 	Ancestors []string // the clusters from which its data descends
+	Abandoned []string // see datadir.Identity
 	Removed   []string // the names in Listed that its cluster has removed
 }
 
@@ -87,19 +87,33 @@ func (v Viewpoint) ResumedPredecessor(others []Neighbour) (resumed *Neighbour, c
 			return &n, true
 		case v.fences(n) && n.LedAt == 0 && isLive(n.Cluster, others): // it can't tell, so assume the worst
 			return &n, true
-		case v.isOlder(n) && len(n.Members) == 0:
+		case v.isLoading(n):
 			certain = false
 		}
 	}
 	return nil, certain
 }
 
-// HasUnheardMajority reports whether old belongs to a predecessor that could have resumed without v or any
-// of heard, because the rest of its voters are a majority.
-func (v Viewpoint) HasUnheardMajority(old Neighbour, heard []Neighbour) bool {
-	voters := slices.DeleteFunc(slices.Clone(old.Members), func(name string) bool { return slices.Contains(old.Learners, name) })
-	unheard := slices.DeleteFunc(slices.Clone(voters), func(name string) bool {
-		return name == v.Name || slices.ContainsFunc(heard, func(n Neighbour) bool { return n.Cluster == old.Cluster && n.Name == name })
-	})
-	return v.fences(old) && !old.Superseded && len(unheard) >= Majority(len(voters))
+// isLoading reports whether n belongs to a predecessor, but cannot tell yet whether that has resumed.
+func (v Viewpoint) isLoading(n Neighbour) bool {
+	return v.isOlder(n) && !n.Superseded && len(n.Members) == 0
+}
+
+// Unheard returns the names or addresses of the nodes that might know of a resumption but are missing from
+// others: those that v lists or has abandoned, and any other members that a predecessor's node reports.
+// It goes by what each node calls itself, because a stale DNS answer can lead to a different one.
+func (v Viewpoint) Unheard(others []Neighbour) []string {
+	unheard := slices.Concat(v.Listed, v.Abandoned)
+	heard := []string{v.Name, v.Addr}
+	for _, n := range others {
+		if v.isOlder(n) {
+			unheard = append(unheard, n.Members...)
+		}
+		if !v.isLoading(n) {
+			heard = append(heard, n.Name, n.Addr)
+		}
+	}
+
+	slices.Sort(unheard)
+	return slices.DeleteFunc(slices.Compact(unheard), func(node string) bool { return slices.Contains(heard, node) })
 }

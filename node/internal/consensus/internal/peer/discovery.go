@@ -46,7 +46,6 @@ type DiscoveryResponse struct {
 	Superseded  bool     `json:"superseded,omitempty"`   // the node is fenced
 	LedAt       uint64   `json:"led_at,omitempty"`       // see membership.Neighbour
 	MemberAddrs []string `json:"member_addrs,omitempty"` // Raft addresses of Members
-	Learners    []string `json:"learners,omitempty"`     // names of the Members that don't vote
 
 	// FutureNames holds the names that extend the pattern of Names, and the caller's if the cluster has
 	// removed it.

@@ -119,9 +119,6 @@ func (j *Joiner) Describe() peer.DiscoveryResponse {
 		for _, m := range r.Replica.Members() {
 			resp.Members[m.ID] = m.Name
 			resp.MemberAddrs = append(resp.MemberAddrs, m.Raft)
-			if !m.Voter {
-				resp.Learners = append(resp.Learners, m.Name)
-			}
 		}
 
 		_, resp.IsLeader = r.Replica.LeaderTerm()
