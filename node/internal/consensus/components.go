@@ -77,6 +77,7 @@ func (g *Group) createComponents(c *components) {
 	// Writes reach the leader through the forwarder and enter its log through the proposer.
 	c.proposer = batch.New(c.raft, batch.Config{
 		MustHoldWrites: c.mustHoldWrites,
+		RefusesWrites:  g.refusesWrites,
 		AwaitWrites:    c.store.AwaitWrites,
 		CheckFormat: func(format uint64) error {
 			// We can't use a method value here because c.reconfigurer is still nil.

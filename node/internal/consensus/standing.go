@@ -27,6 +27,11 @@ func (g *Group) standingChanged(c standing.Cause, reason string) {
 	}
 }
 
+// refusesWrites reports whether this node would reject every write even if it were the leader.
+func (g *Group) refusesWrites() bool {
+	return g.standing.Check(standing.Write) != nil || g.standing.Check(standing.Lead) != nil
+}
+
 // rejectIfBlocked reports whether this node must not replicate. If so, it rejects all queued
 // writes so that the forwarder or client can retry them on the next leader. The caller passes the
 // previous result as wasBlocked so that the cause is only logged once.

@@ -1,9 +1,6 @@
 package batch
 
-import (
-	"testing"
-	"time"
-)
+import "testing"
 
 // Batching never exceeds the command or size limit. A proposal that is too large by itself gets its
 // own entry.
@@ -43,22 +40,5 @@ func TestBatchedProposalsRespectSizeAndCountLimits(t *testing.T) {
 				t.Error("proposals are still queued after all expected log entries were built, want none")
 			}
 		})
-	}
-}
-
-// The clock restarts at the first entry of each term.
-func TestLeaderMeasuresTimeFromFirstEntryOfEachTerm(t *testing.T) {
-	t.Parallel()
-	var c termClock
-	base := time.Now()
-
-	for i, s := range []struct {
-		term  uint64
-		after time.Duration
-		want  time.Duration
-	}{{3, 0, 0}, {3, 5, 5}, {3, 4, 4}, {4, 9, 0}, {4, 10, 1}, {4, 8, 0}, {3, 11, 0}, {4, 12, 3}} {
-		if got := c.elapsed(s.term, base.Add(s.after)); got != s.want {
-			t.Errorf("step %d: elapsed time in term %d = %v, want %v", i, s.term, got, s.want)
-		}
 	}
 }

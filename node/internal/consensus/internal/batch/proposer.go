@@ -99,6 +99,8 @@ type Proposer struct {
 type Config struct {
 	// MustHoldWrites reports whether appends must be paused for lack of disk space.
 	MustHoldWrites func() bool
+	// RefusesWrites reports whether the node rejects all writes before they reach the Proposer.
+	RefusesWrites func() bool
 	// AwaitWrites blocks until earlier entries are on this node's disk, or for at most the given time.
 	// It is supplied by the store.
 	AwaitWrites func(timeout time.Duration)
@@ -130,6 +132,7 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 	p.stopCtx, p.Stop = context.WithCancel(context.Background())
 	p.abandonCtx, p.Abandon = context.WithCancel(context.Background())
 	p.wg.Go(p.run)
+	p.wg.Go(p.runClock)
 	return p
 }
 

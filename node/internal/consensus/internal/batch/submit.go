@@ -2,7 +2,6 @@ package batch
 
 import (
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -88,27 +87,6 @@ func (p *Proposer) appendHeader(b []byte, n int) []byte {
 func (p *Proposer) ProposeTermStart(limits kv.Limits, timeout time.Duration) error {
 	entry := kv.AppendCommand(p.appendHeader(nil, 1), &kv.Command{Op: kv.OpTermStart, Limits: limits})
 	return p.await(p.raft.Apply(entry, timeout))
-}
-
-// termClock measures the monotonic time since the first entry of the current term.
-type termClock struct {
-	mu    sync.Mutex
-	term  uint64
-	start time.Time
-}
-
-func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-
-	if term > t.term {
-		t.term = term
-		t.start = now
-	}
-	if term < t.term { // another caller has already seen a newer term
-		return 0
-	}
-	return max(now.Sub(t.start), 0)
 }
 
 // applyError converts a raft error to a write outcome. If raft rejected the entry before it could

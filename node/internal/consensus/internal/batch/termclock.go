@@ -1,0 +1,66 @@
+package batch
+
+import (
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+const (
+	// clockInterval is how often the termClock advances between entries.
+	clockInterval = 100 * time.Millisecond
+	// maxClockStep is the most that it advances at once. A longer gap means that the process was not running.
+	maxClockStep = 250 * time.Millisecond
+)
+
+// termClock measures the monotonic time since the first entry of the current term, which drives the
+// cluster clock. It leaves out any time in which the leader refused all writes or was not running, because
+// nobody could have renewed a TTL then.
+type termClock struct {
+	mu      sync.Mutex
+	term    uint64
+	last    time.Time // the time up to which counted is accurate
+	counted time.Duration
+}
+
+// elapsed returns the time that has counted in term until now.
+func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	if term > t.term {
+		t.term, t.last, t.counted = term, now, 0
+	}
+	if term < t.term { // another caller has already seen a newer term
+		return 0
+	}
+	t.advanceLocked(now, maxClockStep)
+	return t.counted
+}
+
+// advance counts the time since the last call or entry, up to limit.
+func (t *termClock) advance(now time.Time, limit time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.advanceLocked(now, limit)
+}
+
+func (t *termClock) advanceLocked(now time.Time, limit time.Duration) {
+	if now.After(t.last) { // concurrent callers can arrive out of order
+		t.counted += min(now.Sub(t.last), limit)
+		t.last = now
+	}
+}
+
+// runClock advances the termClock until Stop is called. It has its own goroutine because time must keep
+// counting while entries wait for the disk.
+func (p *Proposer) runClock() {
+	for clock.Sleep(p.stopCtx, clockInterval) {
+		limit := maxClockStep
+		if p.cfg.RefusesWrites() || p.cfg.MustHoldWrites() {
+			limit = 0
+		}
+		p.clock.advance(clock.Now(), limit)
+	}
+}
