@@ -4,13 +4,14 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"sync"
+	"sync/atomic"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/memlimit"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -24,20 +25,30 @@ func healthHandler(n *engine.Node, log *zap.Logger, metrics prometheus.Collector
 		Done:       n.Done(),
 		Extra: map[string]http.Handler{
 			healthcheck.PathStatus:  jsonHandler(func(query url.Values) any { return status(n, query) }),
-			healthcheck.PathMembers: membersHandler(n),
+			healthcheck.PathMembers: membersHandler(n.Group.RollCall),
 			healthcheck.PathMetrics: httpserver.Metrics(log, metrics),
 		},
 	}
 }
 
-// membersHandler serves one request at a time, because this port needs no token and each request takes
-// a connection to every other member.
-func membersHandler(n *engine.Node) http.Handler {
-	var mu sync.Mutex
+// membersHandler runs one roll call at a time, because this port needs no token and each call takes a
+// connection to every other member. The requests that arrive during one call share the next, so no backlog
+// builds up, and no answer is older than its request.
+func membersHandler(rollCall func() healthcheck.Membership) http.Handler {
+	var (
+		mu      syncs.Mutex
+		started atomic.Uint64 // number of roll calls
+		latest  healthcheck.Membership
+	)
 	return jsonHandler(func(url.Values) any {
+		before := started.Load()
 		mu.Lock()
 		defer mu.Unlock()
-		return n.Group.RollCall()
+
+		if started.CompareAndSwap(before, before+1) {
+			latest = rollCall()
+		}
+		return latest
 	})
 }
 
