@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// standingChanged logs when the node goes out of service or returns, and publishes its new role to
-// long-polling balancers.
+// standingChanged logs when the node goes out of service or returns, fails the writes that it can no
+// longer complete, and publishes its new role to long-polling balancers.
 func (g *Group) standingChanged(c standing.Cause, reason string) {
 	switch {
 	case !c.IsOutOfService():
@@ -20,6 +20,9 @@ func (g *Group) standingChanged(c standing.Cause, reason string) {
 		g.log.Info("this node is back in service")
 	default:
 		g.log.Error("this node is out of service", zap.String("reason", reason))
+		if running := g.running.Load(); running != nil {
+			running.forwarder.Interrupt()
+		}
 	}
 
 	if g.role != nil { // nil if the data directory could not be opened

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
@@ -228,4 +229,29 @@ func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 			c.settle(heartbeatTimeout)
 		})
 	}
+}
+
+// A removed node receives no more entries, so it would wait for the outcome until the write timed out, and
+// so would its shutdown.
+func TestForwardedWriteFailsOnceNodeLearnsOfItsRemoval(t *testing.T) {
+	t.Parallel()
+	simulate(t, options{net: wan}, func(c *cluster) {
+		leader, removed := c.leader(), c.followers()[0]
+		n := c.node(removed)
+		c.put(removed, "a", nil)
+
+		// Only the leader's messages are lost, so it receives the write.
+		c.cut(leader, removed)
+		written := inBackground(func() error {
+			_, err := n.Do(context.Background(), engine.Write{Key: []byte("a")})
+			return err
+		})
+		c.must(c.node(leader).Group.RemoveMember(c.changeContext(), nodeName(removed)))
+		c.reset(removed) // or the lost messages would be retransmitted
+		c.heal()
+		c.awaitReason(3*discoveryInterval, removed, "removed")
+
+		err := c.awaitResult(ms, "the forwarded write", written)
+		c.wantError(err, consensus.ErrOutcomeUnknown, "out of service")
+	})
 }

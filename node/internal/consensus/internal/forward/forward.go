@@ -54,6 +54,8 @@ type Forwarder struct {
 	inFlight atomic.Int64 // number of active Commit calls
 	idle     syncs.Signal // notified when inFlight drops to zero
 
+	interrupted atomic.Pointer[chan struct{}] // closed and replaced by Interrupt
+
 	mu          sync.Mutex
 	link        *link                  // connection to the latest term's leader; nil until first needed
 	linkServers map[string]*linkServer // each follower's latest connection, keyed by member id
@@ -61,12 +63,18 @@ type Forwarder struct {
 
 // New returns a Forwarder. Its goroutines exit when cfg.Ctx is done.
 func New(cfg Config) *Forwarder {
-	return &Forwarder{
+	f := &Forwarder{
 		cfg:         cfg,
 		locks:       conflictQueues{queues: make(map[string][]*keyLock), byToken: make(map[LockToken]*keyLock)},
 		linkServers: make(map[string]*linkServer),
 	}
+	f.interrupted.Store(new(make(chan struct{})))
+	return f
 }
+
+// Interrupt fails the writes that are waiting for their outcome, which becomes unknown. Call it when the
+// node has gone out of service, because its log may never receive their entries.
+func (f *Forwarder) Interrupt() { close(*f.interrupted.Swap(new(make(chan struct{})))) }
 
 // Commit executes a write once and returns the result after this node has applied it. If there is
 // no leader, it waits for one until ctx is done. token comes from AcquireLock and is zero if no
@@ -131,6 +139,7 @@ func unknownIfInDoubt(err error, inDoubt bool) error {
 
 // attempt sends a write to the current leader and waits for the outcome.
 func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
+	interrupted := *f.interrupted.Load() // before the check, so that one of the two catches a removal
 	if err := f.cfg.Standing.Check(standing.Write); err != nil {
 		return kv.Result{}, outcome.NotApplied(err)
 	}
@@ -162,6 +171,8 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	case o = <-rejected:
 	case <-ctx.Done():
 		o.Err = outcome.Unknown(context.Cause(ctx))
+	case <-interrupted:
+		o.Err = outcome.Unknown(outcome.ErrOutOfService)
 	case <-f.cfg.Ctx.Done():
 		o.Err = outcome.Unknown(outcome.ErrClosed)
 	}
