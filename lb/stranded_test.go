@@ -35,6 +35,7 @@ const (
 // streamStarts holds what the old leader sends for some paths before it holds the request.
 var streamStarts = map[string]string{
 	"/events": "HTTP/1.1 200 OK\r\n\r\nhello",
+	"/sse":    "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: hello\n\n",
 	"/socket": "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello",
 }
 
@@ -224,6 +225,44 @@ func TestStreamIsClosedOnlyIfHungLeaderIsReplaced(t *testing.T) {
 
 			s.oldStatus.Store(noAnswer)
 			wantEqual(t, "closed after the old leader hung", closesWithin(waitTimeout), true)
+		})
+	}
+}
+
+// The backend's silence alone ends nothing here, so only routing's verdict can.
+func TestEventStreamOfOtherServiceEndsWhenItsBackendIsLost(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		method, standInPath string
+		oldStatus           int64
+		wantClosed          bool
+	}{
+		"a read on a frozen backend":            {"GET", "/quorum", frozen, true},
+		"a write on a backend that is cut off":  {"POST", "/quorum", http.StatusInternalServerError, true},
+		"a write on a leader that stepped down": {"POST", "", http.StatusServiceUnavailable, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startTakeover(t, func(cfg *lb.Config) {
+				cfg.Checks.StandInPath, cfg.Checks.Timeout = tt.standInPath, time.Second
+				lb.Tune(cfg).StrandedTimeout = time.Hour
+			})
+			conn := dial(t, s.Addr())
+			write(t, conn, tt.method+" /sse HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
+			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+
+			s.replaceLeader(t, tt.oldStatus)
+			patience := 500 * time.Millisecond
+			if tt.wantClosed {
+				patience = waitTimeout
+			}
+			_ = conn.SetReadDeadline(time.Now().Add(patience))
+			_, err = io.Copy(io.Discard, resp.Body)
+			wantEqual(t, "closed", !errors.Is(err, os.ErrDeadlineExceeded), tt.wantClosed)
 		})
 	}
 }

@@ -21,7 +21,10 @@ var layers = map[string][]string{
 		"txn", "tasks", "engine", "httpapi", "routes", "server",
 		"consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},
-	"lb":       {"retry", "httpmsg", "pool", "traffic", "routing", "tcpproxy", "session", "upstream", "proxy", "livepage"},
+	"lb": {
+		"retry", "httpmsg", "pool", "traffic", "routing/arbiter", "routing/terms", "routing/claims", "routing/redis", "routing",
+		"tcpproxy", "session", "upstream", "proxy", "livepage",
+	},
 	"launcher": {"plan", "process", "report", "clusterdir", "monitor", "control", "cluster"},
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -45,7 +46,7 @@ func TestRestartedPrimaryDoesNotDisplaceHealthyOne(t *testing.T) {
 		if got := v.Leader().Name(); got != "b" {
 			t.Errorf("%s: leader = %q, want b", name, got)
 		}
-		if v.MustClose(r.backends[1], true) != "" {
+		if v.MustClose(r.backends[1], arbiter.Writing) != "" {
 			t.Errorf("%s: the connections to b would be closed", name)
 		}
 	}

@@ -28,7 +28,7 @@ type dnsEntry struct {
 
 // hostName returns the DNS name to resolve for a configured backend, or "" if it was given as an IP
 // address.
-func (a Address) hostName() string {
+func hostName(a Address) string {
 	host := hostOnly(a.HTTP)
 	if _, err := netip.ParseAddr(host); err == nil {
 		return ""
@@ -40,7 +40,7 @@ func (a Address) hostName() string {
 // IP address. r.mu must be held.
 func (r *Registry) resolvedBackends() (all []Address) {
 	for _, a := range r.cfg.Backends {
-		entry := r.names[a.hostName()]
+		entry := r.names[hostName(a)]
 		// If the name is shared, each instance is checked at its own IP, regardless of the host in
 		// the health address.
 		if !entry.shared && hostOnly(a.HTTP) != hostOnly(a.Health) {
@@ -49,7 +49,7 @@ func (r *Registry) resolvedBackends() (all []Address) {
 		}
 
 		if len(entry.ips) == 0 {
-			a.Unresolved = a.hostName() != ""
+			a.Unresolved = hostName(a) != ""
 			all = append(all, a)
 		}
 		if entry.shared {
@@ -75,7 +75,7 @@ func (r *Registry) startLookups() {
 	cfg := r.cfg
 	started := make(map[string]bool)
 	for _, a := range cfg.Backends {
-		host := a.hostName()
+		host := hostName(a)
 		if host == "" || started[host] {
 			continue
 		}
@@ -112,7 +112,7 @@ func (r *Registry) applyLookup(host string, ips []netip.Addr, err error) {
 	}
 
 	for _, be := range r.backends {
-		if err == nil || be.hostName() != host {
+		if err == nil || hostName(be.Address) != host {
 			continue
 		}
 		if be.Unresolved {
@@ -155,5 +155,5 @@ func instanceAddrs(ips []netip.Addr) []netip.Addr {
 func (r *Registry) updateConfigured() {
 	before := r.configured
 	r.configured = r.resolvedBackends()
-	r.apply(r.arbiter.afterReconfiguring(before))
+	r.apply(r.informedArbiter().AfterReconfiguring(before))
 }

@@ -3,9 +3,6 @@ package routing
 import (
 	"sync/atomic"
 	"time"
-
-	"github.com/dengine/dengine/internal/protocol"
-	"github.com/valyala/fasthttp"
 )
 
 // An outlierDetector uses the results of requests to spot a backend that is failing even though it
@@ -95,9 +92,8 @@ func (r *Registry) Probe(be *Backend, timeout time.Duration) {
 
 	r.wg.Go(func() {
 		start := time.Now()
-		status, err := sendProbe(r.ctx, be, r.upkeep.sendsRequests, protocol.PathProbe, be.Timeouts.Raise(max(timeout, minProbeTimeout)))
-		if err == nil && status != fasthttp.StatusServiceUnavailable {
-			if r.upkeep.sendsRequests {
+		if r.prober.checkReads(r.ctx, be, r.upkeep.SendsRequests, be.Timeouts.Raise(max(timeout, minProbeTimeout))) {
+			if r.upkeep.SendsRequests {
 				be.Timeouts.Observe(time.Since(start))
 			}
 			be.Outlier.RecordResponse()

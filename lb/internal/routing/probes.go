@@ -12,46 +12,27 @@ import (
 	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"github.com/valyala/fasthttp"
 )
 
-// A probe is a question for a backend that its health checks don't answer.
-type probe struct {
-	backend *Backend
-	kind    probeKind
-	round   uint64 // tells a probe from an earlier one whose answer no longer counts
-}
-
-type probeKind uint8
-
-const (
-	probePort       probeKind = iota // does its client port respond? The answer goes to Backend.port.
-	probeStandIn                     // can it reach a quorum?
-	probeProtection                  // does it check tokens?
-)
-
-type probeResult struct {
-	err        error      // for probePort and probeStandIn
-	protection protection // for probeProtection
-}
-
 // runProbes starts the arbiter's probes, and cancels those that it no longer wants. r.mu must be held.
-func (r *Registry) runProbes(want []probe) {
+func (r *Registry) runProbes(want []arbiter.Probe) {
 	for p, cancel := range r.probes {
-		if p.kind != probePort && !slices.Contains(want, p) {
+		if p.Kind != arbiter.ProbePort && !slices.Contains(want, p) {
 			cancel()
 			delete(r.probes, p)
 		}
 	}
 
 	for _, p := range want {
-		if p.kind == probePort {
-			r.checkPortLocked(p.backend)
+		if p.Kind == arbiter.ProbePort {
+			r.checkPortLocked(backendOf(p.Backend))
 			continue
 		}
-		r.launch(p, func(result probeResult) {
-			if r.arbiter.probed(p, result, time.Now()) {
-				p.backend.poke()
+		r.launch(p, func(result arbiter.ProbeResult) {
+			if r.arbiter.Probed(p, result, time.Now()) {
+				backendOf(p.Backend).poke()
 			}
 			r.publish()
 		})
@@ -60,24 +41,25 @@ func (r *Registry) runProbes(want []probe) {
 
 // launch runs p in the background, unless it is running already. It then calls done with r.mu held, unless p
 // has been cancelled. r.mu must be held.
-func (r *Registry) launch(p probe, done func(probeResult)) {
+func (r *Registry) launch(p arbiter.Probe, done func(arbiter.ProbeResult)) {
 	if r.probes[p] != nil || r.ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
 	r.probes[p] = cancel
-	addr, checks := r.checksFor(p.backend)
+	be := backendOf(p.Backend)
+	addr, checks := r.checksFor(be)
 
 	r.wg.Go(func() {
 		defer cancel()
-		var result probeResult
-		switch p.kind {
-		case probePort:
-			result.err = r.prober.checkPort(ctx, p.backend, r.upkeep.sendsRequests)
-		case probeStandIn:
-			result.err = r.prober.checkStandIn(ctx, p.backend, addr, checks)
-		case probeProtection:
-			result.protection = r.prober.askProtection(ctx, p.backend)
+		var result arbiter.ProbeResult
+		switch p.Kind {
+		case arbiter.ProbePort:
+			result.Err = r.prober.checkPort(ctx, be, r.upkeep.SendsRequests)
+		case arbiter.ProbeStandIn:
+			result.Err = r.prober.checkStandIn(ctx, be, addr, checks)
+		case arbiter.ProbeProtection:
+			result.Protection = r.prober.askProtection(ctx, be)
 		}
 
 		r.mu.Lock()
@@ -92,8 +74,9 @@ func (r *Registry) launch(p probe, done func(probeResult)) {
 // A prober sends probes. Tests replace it to run in virtual time.
 type prober interface {
 	checkPort(ctx context.Context, be *Backend, sendsRequest bool) error
+	checkReads(ctx context.Context, be *Backend, sendsRequest bool, timeout time.Duration) bool
 	checkStandIn(ctx context.Context, be *Backend, addr string, checks healthcheck.Checks) error
-	askProtection(ctx context.Context, be *Backend) protection
+	askProtection(ctx context.Context, be *Backend) arbiter.Protection
 }
 
 type networkProber struct{}
@@ -101,6 +84,11 @@ type networkProber struct{}
 func (networkProber) checkPort(ctx context.Context, be *Backend, sendsRequest bool) error {
 	_, err := sendProbe(ctx, be, sendsRequest, healthcheck.PathPrimary, be.Timeouts.Raise(portCheckTimeout))
 	return err
+}
+
+func (networkProber) checkReads(ctx context.Context, be *Backend, sendsRequest bool, timeout time.Duration) bool {
+	status, err := sendProbe(ctx, be, sendsRequest, protocol.PathProbe, timeout)
+	return err == nil && status != fasthttp.StatusServiceUnavailable
 }
 
 // checkStandIn is separate from be's watcher, because the check hangs during an election.
@@ -112,19 +100,19 @@ func (networkProber) checkStandIn(ctx context.Context, _ *Backend, addr string, 
 
 // askProtection reads a key with a token that cannot exist. Any tokens file rejects that, whatever it
 // grants to anonymous clients.
-func (networkProber) askProtection(ctx context.Context, be *Backend) protection {
+func (networkProber) askProtection(ctx context.Context, be *Backend) arbiter.Protection {
 	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathKey+"dengine-lb-token-check?consistency=eventual")
 	request.Set(fasthttp.HeaderAuthorization, "Bearer dengine-lb-token-check")
 
 	switch resp, err := roundTripOnce(ctx, be, request, be.Timeouts.Raise(portCheckTimeout)); {
 	case err != nil:
-		return protectionUnknown
+		return arbiter.ProtectionUnknown
 	case resp.Status == http.StatusUnauthorized:
-		return protectionTokens
+		return arbiter.ProtectionTokens
 	case resp.Code() == "kv_closed":
-		return protectionKVClosed
+		return arbiter.ProtectionKVClosed
 	}
-	return protectionNone
+	return arbiter.ProtectionNone
 }
 
 // sendProbe requests path from a node's HTTP port on a new connection, and returns the status of the

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 )
 
@@ -289,10 +290,10 @@ func TestRedisConnectionsAreClosed(t *testing.T) {
 			playRedis(t, history, func(s *script, _ string) string {
 				writers, readers := "", ""
 				for _, be := range s.All() {
-					if s.View().MustClose(be, true) == "" {
+					if s.View().MustClose(be, arbiter.Writing) == "" {
 						writers += be.Name()
 					}
-					if s.View().MustClose(be, false) == "" {
+					if s.View().MustClose(be, arbiter.Reading) == "" {
 						readers += be.Name()
 					}
 				}

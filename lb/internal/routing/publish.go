@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 )
 
@@ -12,8 +13,9 @@ import (
 func (r *Registry) publish() {
 	now := time.Now()
 	old := r.View()
-	d := r.arbiter.decide(old, now)
-	v := d.view
+	d := r.informedArbiter().Decide(r.decision, now)
+	r.decision = d
+	v := newView(d, r.cfg.Checks)
 
 	unchanged := sameRouting(old, v)
 	if unchanged {
@@ -41,10 +43,10 @@ func (r *Registry) publish() {
 		}
 	}
 
-	d.notices.writeTo(r.log)
+	r.logNotices(d.Notices)
 	r.updateConditions(now)
-	r.runProbes(d.probes)
-	r.republishAt(d.recheck)
+	r.runProbes(d.Probes)
+	r.republishAt(d.Recheck)
 }
 
 // republishAt replaces any earlier plan to publish again. t is zero if there is no need. r.mu must be held.
@@ -94,4 +96,10 @@ func (r *Registry) logLeader(v *View) {
 		term = zap.Uint64("term", n.Term)
 	}
 	r.log.Info("leader", zap.String("node", n.Name()), zap.String("http", n.HTTP), term)
+}
+
+func (r *Registry) logNotices(notices arbiter.Notices) {
+	for _, n := range notices {
+		r.log.Log(n.Level, n.Message, n.Fields...)
+	}
 }

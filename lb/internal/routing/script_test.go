@@ -17,6 +17,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 )
 
@@ -26,6 +27,7 @@ import (
 //	a:quorum     a passes the stand-in path from now on; a:cutoff undoes that
 //	a:blocked    a's client port refuses connections from now on, and one fails; a:open undoes that
 //	a:tokens     a rejects unknown tokens from now on; a:public undoes that
+//	a:stuck      a cannot serve reads from now on, and rejects one; a:unstuck undoes that
 //	a:suspect    a request contradicts a's last report
 //	a:drain      an operator drains a; a:resume undoes that
 //	reload=ab    the backends are now a and b
@@ -123,8 +125,11 @@ func (s *script) do(event string) {
 		s.Drain(name, verb == "drain")
 	default:
 		s.setFact(name, verb)
-		if verb == "blocked" {
+		switch verb {
+		case "blocked":
 			s.CheckPort(be)
+		case "stuck":
+			s.RecordRejectedRead(be)
 		}
 	}
 	synctest.Wait()
@@ -140,7 +145,7 @@ func (s *script) setFact(name, verb string) {
 	s.factsMu.Lock()
 	defer s.factsMu.Unlock()
 
-	opposite := map[string]string{"cutoff": "quorum", "open": "blocked", "public": "tokens"}[verb]
+	opposite := map[string]string{"cutoff": "quorum", "open": "blocked", "public": "tokens", "unstuck": "stuck"}[verb]
 	s.facts[name+":"+verb] = true
 	delete(s.facts, name+":"+opposite)
 }
@@ -166,6 +171,10 @@ func (s *script) checkPort(ctx context.Context, be *Backend, _ bool) error {
 	return nil
 }
 
+func (s *script) checkReads(ctx context.Context, be *Backend, _ bool, _ time.Duration) bool {
+	return !s.ask(ctx, be, "stuck")
+}
+
 func (s *script) checkStandIn(ctx context.Context, be *Backend, _ string, _ healthcheck.Checks) error {
 	if !s.ask(ctx, be, "quorum") {
 		return errors.New("/health returned 503")
@@ -173,11 +182,11 @@ func (s *script) checkStandIn(ctx context.Context, be *Backend, _ string, _ heal
 	return nil
 }
 
-func (s *script) askProtection(ctx context.Context, be *Backend) protection {
+func (s *script) askProtection(ctx context.Context, be *Backend) arbiter.Protection {
 	if s.ask(ctx, be, "tokens") {
-		return protectionTokens
+		return arbiter.ProtectionTokens
 	}
-	return protectionNone
+	return arbiter.ProtectionNone
 }
 
 // find returns the backend with the given HTTP address, or nil.
@@ -281,17 +290,23 @@ func (s *script) describe() string {
 		words = append(words, "cluster="+v.Cluster)
 	}
 
-	readers := ""
+	readers, avoided := "", ""
 	for _, i := range v.Readers {
 		readers += v.Nodes[i].Name()
+		if v.Nodes[i].Backend.Outlier.Hung() {
+			avoided += v.Nodes[i].Name()
+		}
 	}
 	words = append(words, "readers="+readers)
+	if avoided != "" {
+		words = append(words, "avoided="+avoided)
+	}
 
 	closed := make(map[string]string)
 	for _, be := range s.seen {
-		if reason := string(v.MustClose(be, false)); reason != "" {
+		if reason := string(v.MustClose(be, arbiter.Reading)); reason != "" {
 			closed["all:"+reason] += be.HTTP
-		} else if reason := string(v.MustClose(be, true)); reason != "" {
+		} else if reason := string(v.MustClose(be, arbiter.Writing)); reason != "" {
 			closed["writers:"+reason] += be.HTTP
 		}
 	}

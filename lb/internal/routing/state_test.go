@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // Every state other than StateUp must come with a reason.
@@ -41,7 +42,10 @@ func TestUnhealthyNodeStatesIncludeAReason(t *testing.T) {
 			c.in.Backend = &Backend{}
 		}
 		leader := Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 5}, Up: true, Backend: &Backend{}}
-		v := elect([]Node{leader, c.in}, nil)
+		nodes := []arbiter.Node{leader.Node, c.in.Node}
+		new(arbiter.Order).MarkDeposed(nodes, 0, leader.Term)
+		c.in.Node = nodes[1]
+		v := viewOf([]Node{leader, c.in}, nil)
 
 		t.Run(name, func(t *testing.T) {
 			state, reason := v.nodeState(v.Nodes[1])

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 )
 
@@ -33,7 +34,7 @@ func TestOnlyConsistentlySlowChecksGiveStreamsMoreTime(t *testing.T) {
 				for _, event := range []string{"c=candidate@1", "+1s", "a=leader@1"} {
 					s.do(event)
 				}
-				for v := s.View(); v.MustClose(c, false) == ""; v = s.View() {
+				for v := s.View(); v.MustClose(c, arbiter.Reading) == ""; v = s.View() {
 					select {
 					case <-v.Changed:
 					case <-time.After(time.Minute):
@@ -57,15 +58,15 @@ func TestWriteStreamGetsMoreTimeOnNodeThatShutsDown(t *testing.T) {
 			s.do(event)
 		}
 		c := s.find("c")
-		if s.View().MustClose(c, false) == "" {
+		if s.View().MustClose(c, arbiter.Reading) == "" {
 			t.Error("a read's stream is still open")
 		}
-		if s.View().MustClose(c, true) != "" {
+		if s.View().MustClose(c, arbiter.Writing) != "" {
 			t.Error("a write's stream was closed early")
 		}
 
 		s.do("+1ms")
-		if s.View().MustClose(c, true) == "" {
+		if s.View().MustClose(c, arbiter.Writing) == "" {
 			t.Error("a write's stream is still open")
 		}
 	})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // errHTTPSOnly indicates that a node's client port has rejected a plaintext probe.
@@ -98,4 +99,4 @@ func (c *Config) serverName(addr string) string {
 
 func isHTTPS(addr string) bool { return strings.HasPrefix(addr, healthcheck.HTTPS) }
 
-func withHTTPS(addr string) string { return healthcheck.HTTPS + hostPort(addr) }
+func withHTTPS(addr string) string { return healthcheck.HTTPS + arbiter.HostPort(addr) }

@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"github.com/valyala/fasthttp"
 )
 
@@ -211,8 +212,8 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 			isStopping:  isStopping,
 			isReplaced:  backend.UnresponsiveFor(0) && writer != nil && writer != backend,
 			isCrowded:   backend.Pool.HasWaiters(),
-			endsReaders: view.IsDengine && view.MustClose(backend, false) != "",
-			endsWriters: view.IsDengine && view.MustClose(backend, true) != "",
+			endsReaders: view.MustClose(backend, arbiter.Reading) != "",
+			endsWriters: view.MustClose(backend, arbiter.Finishing) != "",
 		}
 
 		if state != (backendState{}) {
@@ -236,7 +237,7 @@ type backendState struct {
 
 // check ends the stream if state calls for that. Streams.mu must be held.
 func (s *stream) check(state backendState) {
-	isOutOfTouch := state.endsWriters || (state.endsReaders && s.isGet)
+	isOutOfTouch := (s.isGet && state.endsReaders) || (!s.isGet && state.endsWriters)
 	switch {
 	case state.isStopping && s.kind == events && s.isGet:
 		s.end(ErrStopping)

@@ -1,4 +1,4 @@
-package routing
+package terms
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // A stream on a node that has lost touch shows old data without any error. It is closed once that has lasted
@@ -27,8 +28,8 @@ const (
 	recentChecks = 10
 )
 
-// A streamJudge decides which nodes' streams must be closed.
-type streamJudge struct{ nodes perBackend[contact] }
+// A streamJudge decides when a node counts as out of touch.
+type streamJudge struct{ nodes arbiter.PerBackend[contact] }
 
 // A contact records whether a node is in touch with its cluster, as far as its checks show.
 type contact struct {
@@ -42,48 +43,45 @@ type contact struct {
 }
 
 // observe records how long a check took. Checks during a node's trouble don't extend its time.
-func (j streamJudge) observe(be *Backend, o healthcheck.Observation) {
+func (j streamJudge) observe(be arbiter.Backend, o healthcheck.Observation) {
 	if c := j.nodes[be]; c != nil && o.Took > 0 && c.noticed.IsZero() {
 		c.took = append(c.took, o.Took)
 		c.took = c.took[max(0, len(c.took)-recentChecks):]
 	}
 }
 
-// decide sets the answers of d.view.MustClose.
-func (j streamJudge) decide(d *decision, now time.Time) {
-	v := d.view
-	for _, n := range v.Nodes {
-		j.nodes.of(n.Backend).update(n, now)
+// decide sets the nodes' troubles.
+func (j streamJudge) decide(d *arbiter.Decision, now time.Time) {
+	for _, n := range d.Nodes {
+		j.nodes.Of(n.Backend).update(n, now)
 	}
 
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
+	for _, n := range d.Nodes {
 		c := j.nodes[n.Backend]
-		if j.mustClose(d, c, 0, now) {
-			n.closeReaders = Unreachable
-			if !c.isStopping || j.mustClose(d, c, shutdownTime, now) {
-				n.closeWriters = Unreachable
-			}
+		trouble := arbiter.Trouble{LostAt: j.lostAt(d, c, 0)}
+		if c.isStopping {
+			trouble.WriteGrace = j.lostAt(d, c, shutdownTime).Sub(trouble.LostAt)
 		}
+		d.SetTrouble(n.Backend, trouble)
 	}
 
-	// We would not notice if a removed node lost touch, so it counts as unready.
-	v.spared = make(map[*Backend]bool)
+	// We would not notice if a removed node lost touch, so it counts as unready, and is forgotten once it is lost.
+	d.SetTroubleOfRemoved(arbiter.Trouble{LostAt: now})
 	for be, c := range j.nodes {
-		if slices.ContainsFunc(v.Nodes, func(n Node) bool { return n.Backend == be }) {
+		if slices.ContainsFunc(d.Nodes, func(n arbiter.Node) bool { return n.Backend == be }) {
 			continue
 		}
-		c.update(Node{Backend: be}, now)
-		if j.mustClose(d, c, 0, now) {
-			delete(j.nodes, be)
+		c.update(arbiter.Node{Backend: be}, now)
+		if at := j.lostAt(d, c, 0); at.IsZero() || at.After(now) {
+			d.SetTrouble(be, arbiter.Trouble{LostAt: at})
 		} else {
-			v.spared[be] = true
+			delete(j.nodes, be)
 		}
 	}
 }
 
-func (c *contact) update(n Node, now time.Time) {
-	if n.Up && n.Ready && n.deposed == "" {
+func (c *contact) update(n arbiter.Node, now time.Time) {
+	if n.Up && n.Ready && n.Deposed == "" {
 		*c = contact{readySince: cmp.Or(c.readySince, now), took: c.took}
 		return
 	}
@@ -94,27 +92,30 @@ func (c *contact) update(n Node, now time.Time) {
 	if at := n.Backend.AnsweredAt(); n.TimedOut() && !at.IsZero() && at.Before(c.began) {
 		c.began = at
 	}
-	c.isStopping = c.isStopping || n.Role == healthcheck.RoleStopped || n.status == healthcheck.Refused
+	c.isStopping = c.isStopping || n.Role == healthcheck.RoleStopped || n.Status == healthcheck.Refused
 }
 
-// mustClose reports whether c's trouble has lasted for too long, given some extra time, and another node is ready.
-func (j streamJudge) mustClose(d *decision, c *contact, extra time.Duration, now time.Time) bool {
+// lostAt returns when c's trouble will have lasted for too long, given some extra time, with another node ready.
+// It returns the zero time if there is no trouble or no such node.
+func (j streamJudge) lostAt(d *arbiter.Decision, c *contact, extra time.Duration) time.Time {
 	if c.noticed.IsZero() {
-		return false
+		return time.Time{}
+	}
+
+	// If the balancer has lost its own link, an older report merely hasn't been contradicted yet.
+	var otherReady time.Time
+	for _, i := range d.Readers {
+		if other := d.Nodes[i]; other.IsHealthy() && other.Backend.AnsweredAt().After(c.noticed) {
+			otherReady = arbiter.Earliest(otherReady, j.nodes[other.Backend].readySince)
+		}
+	}
+	if otherReady.IsZero() {
+		return time.Time{}
 	}
 
 	limit := maxOutOfTouch + extra
 	if len(c.took) > 0 {
 		limit += 4 * slices.Min(c.took) // an election takes a few round trips
 	}
-	if !d.reached(c.began.Add(limit), now) || !d.reached(c.noticed.Add(settleTime), now) {
-		return false
-	}
-
-	// If the balancer has lost its own link, an older report merely hasn't been contradicted yet.
-	return slices.ContainsFunc(d.view.Readers, func(i int) bool {
-		other := d.view.Nodes[i]
-		isUsable := other.IsHealthy() && other.Backend.answeredSince(c.noticed)
-		return isUsable && d.reached(j.nodes[other.Backend].readySince.Add(settleTime), now)
-	})
+	return slices.MaxFunc([]time.Time{c.began.Add(limit), c.noticed.Add(settleTime), otherReady.Add(settleTime)}, time.Time.Compare)
 }

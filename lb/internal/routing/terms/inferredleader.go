@@ -1,9 +1,10 @@
-package routing
+package terms
 
 import (
 	"slices"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // latestFollowerReport returns the index of the highest-term report from a node that is following a
@@ -21,7 +22,7 @@ func latestFollowerReport(reports []nodeReport) int {
 
 // inferLeader handles a leader whose health port is not responding. It marks the node as the leader
 // anyway if the followers report it as such and its HTTP port is responding.
-func (a *termArbiter) inferLeader(d *decision, nodes []Node) {
+func (a *Arbiter) inferLeader(d *arbiter.Decision, nodes []arbiter.Node) {
 	reports := a.servedReports()
 	newest := latestFollowerReport(reports)
 	if newest < 0 {
@@ -34,13 +35,13 @@ func (a *termArbiter) inferLeader(d *decision, nodes []Node) {
 		return
 	}
 
-	leader := memberAddress(report.Members[m], a.configured, reports, a.aliases)
-	i := slices.IndexFunc(a.backends, func(be *Backend) bool { return be.sameAs(leader) })
-	if i < 0 || a.backends[i].observation.Err == nil {
+	leader := memberAddress(report.Members[m], a.Configured, reports, a.aliases)
+	i := slices.IndexFunc(a.Backends, func(be arbiter.Backend) bool { return be.Address().SameAs(leader) })
+	if i < 0 || a.Backends[i].Observation().Err == nil {
 		return // the node has reported for itself, or has not been checked yet
 	}
-	if a.backends[i].port.err != nil {
-		d.probes = append(d.probes, probe{backend: a.backends[i], kind: probePort})
+	if a.Backends[i].IsPortDown() {
+		d.Probes = append(d.Probes, arbiter.Probe{Backend: a.Backends[i], Kind: arbiter.ProbePort})
 		return
 	}
 

@@ -1,4 +1,4 @@
-package routing
+package terms
 
 import (
 	"fmt"
@@ -7,15 +7,16 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // testAddr builds an Address from a string of the form "host" or "id@host".
-func testAddr(s string) Address {
+func testAddr(s string) arbiter.Address {
 	id, name, named := strings.Cut(s, "@")
 	if !named {
 		name = s
 	}
-	return Address{ConfiguredName: id, HTTP: name, Health: name + "h"}
+	return arbiter.Address{ConfiguredName: id, HTTP: name, Health: name + "h"}
 }
 
 // newReport builds a report from the node at addr. role is "leader", "follower", or "lost" for a
@@ -82,7 +83,7 @@ func TestBackendListFollowsClusterMembership(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var configured []Address
+			var configured []arbiter.Address
 			for addr := range strings.FieldsSeq(c.configured) {
 				configured = append(configured, testAddr(addr))
 			}
@@ -105,14 +106,14 @@ func TestBackendListFollowsClusterMembership(t *testing.T) {
 func TestDiscoveryStopsAtMaxBackends(t *testing.T) {
 	t.Parallel()
 	members := []string{"a"}
-	for i := range 2 * MaxBackends {
+	for i := range 2 * arbiter.MaxBackends {
 		members = append(members, fmt.Sprint("m", i))
 	}
-	configured := []Address{testAddr("a")}
+	configured := []arbiter.Address{testAddr("a")}
 	reports := []nodeReport{newReport("a", "a", "leader", 1, members...)}
 
 	all := desiredBackends(configured, configured, reports, make(map[string]memberAlias))
-	if len(all) != MaxBackends {
-		t.Errorf("desiredBackends returned %d backends, want %d", len(all), MaxBackends)
+	if len(all) != arbiter.MaxBackends {
+		t.Errorf("desiredBackends returned %d backends, want %d", len(all), arbiter.MaxBackends)
 	}
 }

@@ -1,4 +1,4 @@
-package routing
+package redis
 
 import (
 	"cmp"
@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // Every Redis server starts as a primary unless it is told otherwise, so its claim proves nothing, and the
 // order of claims proves little. If the checks supply evidence, the best proof wins instead:
 //
-//  1. A process that we see being promoted is served at once; see redisGroup.observe.
+//  1. A process that we see being promoted is served at once; see group.observe.
 //  2. A served process that has had proof stays, and clients wait while it is silent; see choose.
 //  3. Otherwise, a claimant gets a point for having been promoted, and one if a replica follows it. The
 //     highest score wins, unless something speaks against it; see doubt.
@@ -34,55 +35,59 @@ const adviceReplicaOf = "; unless Sentinel settles this, compare their data (DBS
 // objectionTie begins the objection that applies to several claimants alike.
 const objectionTie = "the proof is equally good for "
 
-// decide sets d's View.
-func (g *redisGroup) decide(d *decision, nodes []Node, old *View, now time.Time) {
+// decide is like Arbiter.Decide.
+func (g *group) decide(old *arbiter.Decision, now time.Time) *arbiter.Decision {
+	d := new(arbiter.Decision)
 	winner, objection := g.choose(d, now)
 	if winner != nil {
 		objection = g.explainLoss(winner)
 	}
 
 	leader, doubt := -1, ""
-	for i := range nodes {
+	nodes := make([]arbiter.Node, len(g.Backends))
+	for i, be := range g.Backends {
+		nodes[i] = be.Node(be.Observation().Report)
 		n := &nodes[i]
-		followed := g.servers.of(n.Backend).primary
+		followed := g.servers.Of(n.Backend).primary
 		switch {
 		case n.Backend == winner:
 			if g.canLead(*n) {
 				leader = i
 			}
 		case n.Primary:
-			n.deposed = "it claims to be the primary, but " + objection
+			n.Deposed = "it claims to be the primary, but " + objection
 			doubt = cmp.Or(doubt, explainWait(n, objection))
-		case n.Up && winner != nil && followed != nil && followed != winner && g.servers.of(followed).Claims:
+		case n.Up && winner != nil && followed != nil && followed != winner && g.servers.Of(followed).Claims:
 			n.Ready, n.Reason = false, "it follows "+followed.Name()+", but the primary is "+winner.Name()
 		}
 	}
 
-	d.view = newView(nodes, leadership{index: leader}, old, now)
+	d.Route(nodes, arbiter.Leadership{Index: leader}, old, now)
 	if leader < 0 {
-		d.view.Doubt = doubt
+		d.Doubt = doubt
 	}
 
 	// Failed checks alone close no connections, but an answer that doesn't make a server the leader does.
 	keep := cmp.Or(winner, g.served.backend)
-	if keep != nil && g.servers.of(keep).current && (keep != winner || !keep.observation.Report.Primary) {
+	if keep != nil && g.servers.Of(keep).current && (keep != winner || !keep.Observation().Report.Primary) {
 		keep = nil
 	}
-	g.markClosures(d, keep, now)
+	g.findTrouble(d, keep)
+	return d
 }
 
 // canLead reports whether the winner n gets new clients. A busy one does, so that they see its error and can
 // send SCRIPT KILL, unless a rival shows that it may have been replaced.
-func (g *redisGroup) canLead(n Node) bool {
-	if !g.servers.of(n.Backend).busy {
+func (g *group) canLead(n arbiter.Node) bool {
+	if !g.servers.Of(n.Backend).busy {
 		return n.Primary && !n.Suspect
 	}
-	return g.find(func(_ *Backend, s *redisServer) bool { return s.current && s.Claims }) == nil
+	return g.find(func(_ arbiter.Backend, s *server) bool { return s.current && s.Claims }) == nil
 }
 
 // explainWait returns why connections wait although n claims the lead. In a tie, it singles out nobody, since
 // that would look like the server to discard.
-func explainWait(n *Node, objection string) string {
+func explainWait(n *arbiter.Node, objection string) string {
 	if strings.HasPrefix(objection, objectionTie) {
 		return "connections wait because " + objection
 	}
@@ -90,9 +95,9 @@ func explainWait(n *Node, objection string) string {
 }
 
 // explainLoss returns the objection to every claim but winner's.
-func (g *redisGroup) explainLoss(winner *Backend) string {
+func (g *group) explainLoss(winner arbiter.Backend) string {
 	name := winner.Name()
-	if g.servers.of(winner).current {
+	if g.servers.Of(winner).current {
 		return name + " has better proof" + adviceReplicaOf
 	}
 	return name + ", which is failing its checks, has better proof; " +
@@ -101,9 +106,9 @@ func (g *redisGroup) explainLoss(winner *Backend) string {
 
 // choose returns the backend with the best proof, which may be busy or silent. If there is none, it returns
 // the objection to the claimants.
-func (g *redisGroup) choose(d *decision, now time.Time) (winner *Backend, objection string) {
+func (g *group) choose(d *arbiter.Decision, now time.Time) (winner arbiter.Backend, objection string) {
 	g.lapseClaims(d, now)
-	claimants := slices.DeleteFunc(slices.Clone(g.backends), func(be *Backend) bool { return !g.mayClaim(d, be, now) })
+	claimants := slices.DeleteFunc(slices.Clone(g.Backends), func(be arbiter.Backend) bool { return !g.mayClaim(d, be, now) })
 
 	// A successor shows that there has been a promotion that we missed.
 	incumbent := g.served.backend
@@ -134,7 +139,7 @@ func (g *redisGroup) choose(d *decision, now time.Time) (winner *Backend, object
 		}
 	}
 
-	if g.servers.of(winner).current {
+	if g.servers.Of(winner).current {
 		g.serve(winner, points > 0)
 	}
 	return winner, ""
@@ -142,12 +147,12 @@ func (g *redisGroup) choose(d *decision, now time.Time) (winner *Backend, object
 
 // lapseClaims ends the claim of a silent server whose replicas have left it, since its host may be gone for
 // good.
-func (g *redisGroup) lapseClaims(d *decision, now time.Time) {
+func (g *group) lapseClaims(d *arbiter.Decision, now time.Time) {
 	for be, s := range g.servers {
 		if !s.Claims || s.silentSince.IsZero() || g.desertedFor(be, false) == nil {
 			continue
 		}
-		if g.desertedFor(be, true) != nil || d.reached(s.silentSince.Add(lapseTime), now) {
+		if g.desertedFor(be, true) != nil || d.Reached(s.silentSince.Add(lapseTime), now) {
 			s.outdated = true
 		}
 	}
@@ -155,33 +160,33 @@ func (g *redisGroup) lapseClaims(d *decision, now time.Time) {
 
 // desertedFor returns another claimant that a replica follows, provided that none is connected to be.
 // Otherwise it returns nil. If mustBeRepointed is set, only a replica that we saw move counts.
-func (g *redisGroup) desertedFor(be *Backend, mustBeRepointed bool) *Backend {
-	if g.find(func(_ *Backend, s *redisServer) bool { return s.primary == be && s.Linked }) != nil {
+func (g *group) desertedFor(be arbiter.Backend, mustBeRepointed bool) arbiter.Backend {
+	if g.find(func(_ arbiter.Backend, s *server) bool { return s.primary == be && s.Linked }) != nil {
 		return nil
 	}
 
-	replica := g.find(func(_ *Backend, s *redisServer) bool {
-		followsRival := s.primary != nil && s.primary != be && g.servers.of(s.primary).Claims
+	replica := g.find(func(_ arbiter.Backend, s *server) bool {
+		followsRival := s.primary != nil && s.primary != be && g.servers.Of(s.primary).Claims
 		return followsRival && (s.repointed || !mustBeRepointed)
 	})
 	if replica == nil {
 		return nil
 	}
-	return g.servers.of(replica).primary
+	return g.servers.Of(replica).primary
 }
 
 // mayClaim reports whether be competes for the lead. One that has never shown its role does for a while,
 // because it could be the real primary.
-func (g *redisGroup) mayClaim(d *decision, be *Backend, now time.Time) bool {
-	s := g.servers.of(be)
+func (g *group) mayClaim(d *arbiter.Decision, be arbiter.Backend, now time.Time) bool {
+	s := g.servers.Of(be)
 	if !s.known {
-		return s.busy || !d.reached(s.listedAt.Add(lapseTime), now)
+		return s.busy || !d.Reached(s.listedAt.Add(lapseTime), now)
 	}
 	return s.Claims && (s.current || !s.outdated)
 }
 
 // findBest returns the claimants with the highest score.
-func (g *redisGroup) findBest(claimants []*Backend) (best []*Backend, top int) {
+func (g *group) findBest(claimants []arbiter.Backend) (best []arbiter.Backend, top int) {
 	for _, be := range claimants {
 		points := 0
 		if g.isPromoted(be) {
@@ -202,30 +207,30 @@ func (g *redisGroup) findBest(claimants []*Backend) (best []*Backend, top int) {
 }
 
 // isPromoted reports whether be's process has been promoted, and nothing shows a later promotion.
-func (g *redisGroup) isPromoted(be *Backend) bool {
-	s := g.servers.of(be)
+func (g *group) isPromoted(be arbiter.Backend) bool {
+	s := g.servers.Of(be)
 	return s.WasReplica && !s.outdated && !g.hasSuccessor(be)
 }
 
 // hasSuccessor reports whether one of be's replicas has been promoted and claims the lead.
-func (g *redisGroup) hasSuccessor(be *Backend) bool {
-	history := g.servers.of(be).History
-	return history != "" && g.find(func(_ *Backend, s *redisServer) bool {
+func (g *group) hasSuccessor(be arbiter.Backend) bool {
+	history := g.servers.Of(be).History
+	return history != "" && g.find(func(_ arbiter.Backend, s *server) bool {
 		return s.Claims && s.WasReplica && !s.outdated && s.Parent == history
 	}) != nil
 }
 
 // isFollowed reports whether be has a replica, which need not be a backend.
-func (g *redisGroup) isFollowed(be *Backend) bool {
-	s := g.servers.of(be)
-	return (s.current && s.HasReplicas) || g.find(func(_ *Backend, s *redisServer) bool { return s.primary == be }) != nil
+func (g *group) isFollowed(be arbiter.Backend) bool {
+	s := g.servers.Of(be)
+	return (s.current && s.HasReplicas) || g.find(func(_ arbiter.Backend, s *server) bool { return s.primary == be }) != nil
 }
 
 // explainTie returns the objection when several backends have the highest score.
-func (g *redisGroup) explainTie(best []*Backend) string {
+func (g *group) explainTie(best []arbiter.Backend) string {
 	var names []string
 	for _, be := range best {
-		if !g.servers.of(be).known {
+		if !g.servers.Of(be).known {
 			return explainUnknown(be)
 		}
 		names = append(names, be.Name())
@@ -233,14 +238,14 @@ func (g *redisGroup) explainTie(best []*Backend) string {
 	return objectionTie + strings.Join(names, " and ") + adviceReplicaOf
 }
 
-func explainUnknown(be *Backend) string {
+func explainUnknown(be arbiter.Backend) string {
 	return be.Name() + " has yet to show its role, and may have better proof; if it is gone for good, remove it from the backends"
 }
 
 // doubt returns why be, which alone has the highest score, must not take over, or "" if it may.
-func (g *redisGroup) doubt(d *decision, be *Backend, points int, now time.Time) string {
-	unchecked := g.find(func(other *Backend, s *redisServer) bool {
-		return other.observation.Status == healthcheck.Unchecked && !d.reached(s.listedAt.Add(firstAnswerTime), now)
+func (g *group) doubt(d *arbiter.Decision, be arbiter.Backend, points int, now time.Time) string {
+	unchecked := g.find(func(other arbiter.Backend, s *server) bool {
+		return other.Observation().Status == healthcheck.Unchecked && !d.Reached(s.listedAt.Add(firstAnswerTime), now)
 	})
 	if unchecked != nil {
 		return explainUnknown(unchecked)
@@ -249,7 +254,7 @@ func (g *redisGroup) doubt(d *decision, be *Backend, points int, now time.Time) 
 	// A primary that has restarted has lost its proof, and a replica may be following its old settings.
 	last := g.served.backend
 	anotherLed := last != nil && last != be
-	if anotherLed && g.served.proven && !g.isServed(last) && g.servers.of(last).Claims && !g.isPromoted(be) {
+	if anotherLed && g.served.proven && !g.isServed(last) && g.servers.Of(last).Claims && !g.isPromoted(be) {
 		return "so does " + last.Name() + ", which was the primary until it restarted" + adviceReplicaOf
 	}
 	if points > 0 {
@@ -257,8 +262,8 @@ func (g *redisGroup) doubt(d *decision, be *Backend, points int, now time.Time) 
 	}
 
 	const noProof = "it has neither a replica nor the latest promotion, and "
-	if replica := g.find(func(_ *Backend, s *redisServer) bool { return s.isReplica() }); replica != nil {
-		return noProof + replica.Name() + " follows " + g.servers.of(replica).Upstream + adviceReplicaOf
+	if replica := g.find(func(_ arbiter.Backend, s *server) bool { return s.isReplica() }); replica != nil {
+		return noProof + replica.Name() + " follows " + g.servers.Of(replica).Upstream + adviceReplicaOf
 	}
 	if anotherLed {
 		return noProof + "the last primary was " + last.Name() + "; to accept it anyway, restart the balancer"

@@ -1,4 +1,4 @@
-package routing
+package terms
 
 import (
 	"fmt"
@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"go.uber.org/zap"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // Each case feeds the balancer a series of steps and checks which cluster it serves after each one.
@@ -100,7 +100,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 		"a backup of a third cluster": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<W! b=Z<W! c=Z<W! -> X"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var configured []Address
+			var configured []arbiter.Address
 			for addr := range strings.FieldsSeq(c.configured) {
 				configured = append(configured, testAddr(addr))
 			}
@@ -127,7 +127,7 @@ func TestBalancerChoosesWhichClusterToServe(t *testing.T) {
 // Otherwise they are held.
 func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 	t.Parallel()
-	addrs := []Address{testAddr("a"), testAddr("b"), testAddr("c")}
+	addrs := []arbiter.Address{testAddr("a"), testAddr("b"), testAddr("c")}
 	for spec, want := range map[string]bool{
 		"a=N! b=N! c=":      true,
 		"a=N!a b= c=":       false, // only one node has started so far
@@ -146,23 +146,6 @@ func TestBalancerDetectsThatClusterWasReplaced(t *testing.T) {
 			t.Errorf("with nodes %q, the reason to fail is %q, want non-empty = %t", spec, got, want)
 		}
 	}
-}
-
-func TestBalancerExplainsWhyItRefusesPredecessor(t *testing.T) {
-	t.Parallel()
-	runScript(t, scriptConfig(t, "nodes"), zap.NewNop(), func(s *script) {
-		for event := range strings.FieldsSeq("a=leader@5 b=follows-a@5 b=refused a=refused c=leader@1/Y!c c=leader@1/Y!c " +
-			"c=refused a=leader@6 b=follows-a@6") {
-			s.do(event)
-		}
-
-		if !strings.Contains(s.Outage(0), "restart the balancer if their log says that they gave way to X") {
-			t.Errorf("Outage() = %q, want advice for a successor that gave way", s.Outage(0))
-		}
-		if got, want := s.describe(), "leader=none cluster=Y readers="; got != want {
-			t.Errorf("routing = %q, want %q", got, want)
-		}
-	})
 }
 
 // parseReport parses a report in the notation described at TestBalancerChoosesWhichClusterToServe.

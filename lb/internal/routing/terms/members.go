@@ -1,9 +1,10 @@
-package routing
+package terms
 
 import (
 	"slices"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 	"go.uber.org/zap"
 )
 
@@ -26,7 +27,7 @@ type memberAlias struct {
 //   - Members that are missing an HTTP or health address are ignored.
 //
 // It updates aliases to remember which of the configured backends have been members.
-func desiredBackends(configured, current []Address, reports []nodeReport, aliases map[string]memberAlias) (desired []Address) {
+func desiredBackends(configured, current []arbiter.Address, reports []nodeReport, aliases map[string]memberAlias) (desired []arbiter.Address) {
 	var newest *healthcheck.Report
 	for i, nr := range reports {
 		isLeader := nr.report.Primary && len(nr.report.Members) > 0
@@ -47,12 +48,12 @@ func desiredBackends(configured, current []Address, reports []nodeReport, aliase
 		return desired
 	}
 
-	var members []Address
+	var members []arbiter.Address
 	for _, m := range newest.Members {
 		be := memberAddress(m, configured, reports, aliases)
 		members = appendBackend(members, be)
 		if slices.Contains(configured, be) {
-			aliases[be.HTTP] = memberAlias{m.ID, be.sameAs(Address{HTTP: m.HTTP, Health: m.Health})}
+			aliases[be.HTTP] = memberAlias{m.ID, be.SameAs(arbiter.Address{HTTP: m.HTTP, Health: m.Health})}
 		}
 	}
 
@@ -67,46 +68,44 @@ func desiredBackends(configured, current []Address, reports []nodeReport, aliase
 	return desired
 }
 
-// MaxBackends is the maximum number of backends in a View. Discovery ignores any further members.
-const MaxBackends = 200
-
 // isDiscoveryAddr reports whether a configured address could reach any node. That is the case for a
 // shared name, and for a lone API port, since it may be a virtual address. Such a backend
 // represents a member only if the member list contains its address.
-func (a Address) isDiscoveryAddr() bool { return a.Shared || a.Health == a.HTTP }
+func isDiscoveryAddr(a arbiter.Address) bool { return a.Shared || a.Health == a.HTTP }
 
 // discoveryOnly reports whether n is a discovery address for a node that we also know by its own
 // address. We still read its reports, but leave it out of the View.
-func (a *termArbiter) discoveryOnly(n Node) bool {
+func (a *Arbiter) discoveryOnly(n arbiter.Node) bool {
 	be := n.Backend
-	return be.isDiscoveryAddr() && slices.ContainsFunc(a.backends, func(member *Backend) bool {
-		return member != be && member.ConfiguredName != "" && (be.Shared || member.ConfiguredName == be.reportedID())
+	return isDiscoveryAddr(be.Address()) && slices.ContainsFunc(a.Backends, func(member arbiter.Backend) bool {
+		name := member.Address().ConfiguredName
+		return member != be && name != "" && (be.Address().Shared || name == be.ReportedID())
 	})
 }
 
 // discover returns want, adjusted to match the served cluster's membership if discovery is enabled.
-func (a *termArbiter) discover(want []Address, out notices) selection {
-	if !a.cfg.Discover {
-		return selection{want: want, notices: out}
+func (a *Arbiter) discover(want []arbiter.Address, out arbiter.Notices) arbiter.Selection {
+	if !a.Discovers {
+		return arbiter.Selection{Want: want, Notices: out}
 	}
 
 	reports := a.servedReports()
 	for _, nr := range reports {
 		a.warnNoAddress(&out, nr.report.Members)
 	}
-	return selection{want: desiredBackends(a.configured, want, reports, a.aliases), notices: out}
+	return arbiter.Selection{Want: desiredBackends(a.Configured, want, reports, a.aliases), Notices: out}
 }
 
 // warnNoAddress logs a one-time warning for each member that cannot receive requests because it has
 // no address.
-func (a *termArbiter) warnNoAddress(out *notices, members []healthcheck.Member) {
+func (a *Arbiter) warnNoAddress(out *arbiter.Notices, members []healthcheck.Member) {
 	for _, m := range members {
 		hasAddresses := m.HTTP != "" && m.Health != ""
-		known := hasAddresses || slices.ContainsFunc(a.backends, func(be *Backend) bool {
-			return be.stableName() == m.ID || be.observation.Report.ID == m.ID
+		known := hasAddresses || slices.ContainsFunc(a.Backends, func(be arbiter.Backend) bool {
+			return be.Address().ConfiguredName == m.ID || be.Observation().Report.ID == m.ID
 		})
 		if !known && !a.warnedNoAddress[m.ID] {
-			out.add(zap.WarnLevel,
+			out.Add(zap.WarnLevel,
 				"cannot send requests to a cluster member that does not report an HTTP or health address; specify it with --backend",
 				zap.String("member", m.ID), zap.String("http", m.HTTP), zap.String("health", m.Health))
 		}
@@ -116,8 +115,8 @@ func (a *termArbiter) warnNoAddress(out *notices, members []healthcheck.Member) 
 
 // appendBackend appends addr to list, unless it is incomplete, it is a duplicate or the list is
 // full.
-func appendBackend(list []Address, addr Address) []Address {
-	if len(list) >= MaxBackends || addr.HTTP == "" || addr.Health == "" || slices.ContainsFunc(list, addr.sameAs) {
+func appendBackend(list []arbiter.Address, addr arbiter.Address) []arbiter.Address {
+	if len(list) >= arbiter.MaxBackends || addr.HTTP == "" || addr.Health == "" || slices.ContainsFunc(list, addr.SameAs) {
 		return list
 	}
 	return append(list, addr)
@@ -126,17 +125,17 @@ func appendBackend(list []Address, addr Address) []Address {
 // memberAddress returns the backend address to use for m. It prefers a configured backend that
 // either shares an address with m or has identified itself as m, and falls back to the addresses
 // that m advertises.
-func memberAddress(m healthcheck.Member, configured []Address, reports []nodeReport, aliases map[string]memberAlias) Address {
-	advertised := Address{ConfiguredName: m.ID, HTTP: m.HTTP, Health: m.Health}
-	if i := slices.IndexFunc(configured, advertised.sameAs); i >= 0 {
+func memberAddress(m healthcheck.Member, configured []arbiter.Address, reports []nodeReport, aliases map[string]memberAlias) arbiter.Address {
+	advertised := arbiter.Address{ConfiguredName: m.ID, HTTP: m.HTTP, Health: m.Health}
+	if i := slices.IndexFunc(configured, advertised.SameAs); i >= 0 {
 		return configured[i]
 	}
 
 	for _, addr := range configured {
 		alias := aliases[addr.HTTP]
-		isHealthPort := hostPort(addr.HTTP) == m.Health // the two ports were swapped in the settings
+		isHealthPort := arbiter.HostPort(addr.HTTP) == m.Health // the two ports were swapped in the settings
 		// If a member used to be listed at this address but no longer is, it has moved.
-		if addr.isDiscoveryAddr() || alias.listed || isHealthPort {
+		if isDiscoveryAddr(addr) || alias.listed || isHealthPort {
 			continue
 		}
 

@@ -1,9 +1,10 @@
-package routing
+package claims
 
 import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // Some services' replicas forward writes to their leader, so one of them can stand in while we cannot
@@ -19,7 +20,7 @@ const standInDelay = 100 * time.Millisecond
 // standIns tracks the replicas' checks on the stand-in path. A replica has no state while it is not being
 // checked, so deleting its state makes it start over.
 type standIns struct {
-	replicas perBackend[standInState]
+	replicas arbiter.PerBackend[standInState]
 	rounds   uint64    // checks scheduled so far
 	since    time.Time // when the current stand-in was chosen
 }
@@ -34,8 +35,8 @@ type standInState struct {
 func (s *standInState) hasPassed() bool { return s.passes >= 2 }
 
 // record stores the result of be's check and schedules the next one. It reports whether be may stand in.
-func (s *standIns) record(be *Backend, err error, interval time.Duration, now time.Time) bool {
-	state := s.replicas.of(be)
+func (s *standIns) record(be arbiter.Backend, err error, interval time.Duration, now time.Time) bool {
+	state := s.replicas.Of(be)
 	state.passes++
 	state.err = err
 	if err != nil {
@@ -50,20 +51,19 @@ func (s *standIns) record(be *Backend, err error, interval time.Duration, now ti
 }
 
 // explain returns n with the reason why it cannot stand in, if there is one.
-func (s *standIns) explain(n Node) Node {
+func (s *standIns) explain(n arbiter.Node) arbiter.Node {
 	if state := s.replicas[n.Backend]; state != nil && state.err != nil && !n.Unreachable {
 		n.Reason += "; it cannot stand in for the leader: " + state.err.Error()
 	}
 	return n
 }
 
-// choose asks for the checks that d's View requires, and sets its stand-in. old is the previous View, or nil.
-func (s *standIns) choose(d *decision, old *View, now time.Time) {
-	v := d.view
-	leaderReachable := v.LeaderIndex >= 0 && !v.Nodes[v.LeaderIndex].Unreachable
-	needed := !leaderReachable && !v.isStarting()
+// choose asks for the checks that d requires, and sets its stand-in. old is the previous Decision, or nil.
+func (s *standIns) choose(d *arbiter.Decision, old *arbiter.Decision, now time.Time) {
+	leaderReachable := d.LeaderIndex >= 0 && !d.Nodes[d.LeaderIndex].Unreachable
+	needed := !leaderReachable && !d.IsStarting()
 
-	for _, n := range v.Nodes {
+	for _, n := range d.Nodes {
 		be := n.Backend
 		eligible := n.IsHealthy() && !n.Primary && !n.Drained
 		if !needed || !eligible {
@@ -71,49 +71,53 @@ func (s *standIns) choose(d *decision, old *View, now time.Time) {
 			continue
 		}
 
-		state := s.replicas.of(be)
+		state := s.replicas.Of(be)
 		if state.round == 0 {
 			s.rounds++
 			state.round = s.rounds
 		}
-		if d.reached(state.due, now) {
-			d.probes = append(d.probes, probe{be, probeStandIn, state.round})
+		if d.Reached(state.due, now) {
+			d.Probes = append(d.Probes, arbiter.Probe{Backend: be, Kind: arbiter.ProbeStandIn, Round: state.round})
 		}
-		if state.hasPassed() && (v.standIn == nil || be == old.standIn) {
-			v.standIn = be
+		if state.hasPassed() && (d.StandIn == nil || be == old.StandIn) {
+			d.StandIn = be
 		}
 	}
 
-	if v.HasStandIn() && v.standIn != old.standIn {
+	if d.StandIn != nil && d.StandIn != old.StandIn {
 		s.since = now
 	}
 }
 
-// markStranded closes connections although replicas forward writes, if their backend is frozen or, for
-// writers, cut off from the leader. A backend that refuses its checks is not stranded, because it may be
-// completing its requests before it stops.
-func (a *claimArbiter) markStranded(d *decision, now time.Time) {
-	v := d.view
-	v.closeRemoved = Unreachable // we would not notice if it froze
+// findStranded reports the backends that are frozen or cut off from the leader. The others forward writes,
+// whatever their role. A backend that refuses its checks is not stranded, because it may be completing its
+// requests before it stops.
+func (a *Arbiter) findStranded(d *arbiter.Decision, now time.Time) {
+	d.SetTroubleOfRemoved(arbiter.Trouble{CutOffAt: now}) // we would not notice if it froze
 
 	// The backends have until their next check to follow a new leader. A stand-in shows that there is one too.
-	grace := a.cfg.Checks.Interval + a.cfg.Checks.Timeout/4
-	hasSettled := func() bool {
-		return (v.LeaderIndex >= 0 && d.reached(v.LeaderSince.Add(grace), now)) ||
-			(v.HasStandIn() && d.reached(a.standIns.since.Add(grace), now))
+	grace := a.Checks.Interval + a.Checks.Timeout/4
+	var settledAt time.Time
+	if d.LeaderIndex >= 0 {
+		settledAt = d.LeaderSince.Add(grace)
+	}
+	if d.StandIn != nil {
+		settledAt = arbiter.Earliest(settledAt, a.standIns.since.Add(grace))
 	}
 
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
-		isDeposed := n.deposed != ""
-
-		// A frozen leader is usually replaced before its checks have timed out.
-		isFrozen := n.TimedOut() || (isDeposed && d.reached(n.Backend.AnsweredAt().Add(grace), now))
-		switch {
-		case isFrozen:
-			n.closeReaders, n.closeWriters = Unreachable, Unreachable
-		case (n.status == healthcheck.NoRole || isDeposed) && hasSettled():
-			n.closeWriters = Unreachable
+	for _, n := range d.Nodes {
+		var trouble arbiter.Trouble
+		isDeposed := n.Deposed != ""
+		if n.Status == healthcheck.NoRole || isDeposed {
+			trouble.CutOffAt = settledAt
 		}
+
+		switch {
+		case n.TimedOut():
+			trouble.LostAt = now
+		case isDeposed: // a frozen leader is usually replaced before its checks have timed out
+			trouble.LostAt = n.Backend.AnsweredAt().Add(grace)
+		}
+		d.SetTrouble(n.Backend, trouble)
 	}
 }

@@ -1,21 +1,22 @@
-package routing
+package redis
 
 import (
 	"cmp"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
-// redisGroup is what a claimArbiter knows about the processes behind Redis or Valkey backends. This file
+// group is what an Arbiter knows about the processes behind Redis or Valkey backends. This file
 // keeps that up to date, and proof.go chooses the primary.
-type redisGroup struct {
-	*roster
-	servers perBackend[redisServer]
+type group struct {
+	arbiter.Roster
+	servers arbiter.PerBackend[server]
 	served  servedProcess
 }
 
-type redisServer struct {
+type server struct {
 	// Evidence is from the last reply that had any. A claim lasts while its process is busy or silent, and
 	// ends when its port closes.
 	healthcheck.Evidence
@@ -33,21 +34,21 @@ type redisServer struct {
 	// One that restarts with another primary in its settings doesn't count, because those may be old.
 	repointed bool
 
-	primary *Backend // the backend that it follows, if it is a replica that answers; see findPrimaries
+	primary arbiter.Backend // the backend that it follows, if it is a replica that answers; see findPrimaries
 }
 
-func (s *redisServer) isReplica() bool { return s.current && !s.Claims }
+func (s *server) isReplica() bool { return s.current && !s.Claims }
 
 // A servedProcess is the current or most recent leader.
 type servedProcess struct {
-	backend *Backend
+	backend arbiter.Backend
 	process string
 	proven  bool // it has had proof, unlike a lone server
 }
 
-// observe is like arbiter.observe.
-func (g *redisGroup) observe(be *Backend, o healthcheck.Observation, now time.Time) {
-	s, e := g.servers.of(be), o.Evidence
+// observe is like Arbiter.Observe.
+func (g *group) observe(be arbiter.Backend, o healthcheck.Observation, now time.Time) {
+	s, e := g.servers.Of(be), o.Evidence
 	last := *s
 	s.current, s.busy = e.Process != "", e.Busy
 	s.known = s.known || s.current || o.Status.ShowsRole() || o.Status == healthcheck.Refused
@@ -56,7 +57,7 @@ func (g *redisGroup) observe(be *Backend, o healthcheck.Observation, now time.Ti
 	case s.current, s.busy:
 		s.silentSince = time.Time{}
 	case o.Status == healthcheck.Up: // the checks ask for no evidence, or no longer do
-		*s = redisServer{known: true}
+		*s = server{known: true}
 	case o.Status == healthcheck.Refused:
 		s.Claims, s.silentSince = false, time.Time{}
 	case s.silentSince.IsZero():
@@ -85,8 +86,8 @@ func (g *redisGroup) observe(be *Backend, o healthcheck.Observation, now time.Ti
 }
 
 // serve records that be's process leads.
-func (g *redisGroup) serve(be *Backend, proven bool) {
-	s := g.servers.of(be)
+func (g *group) serve(be arbiter.Backend, proven bool) {
+	s := g.servers.Of(be)
 	if !g.isServed(be) {
 		g.served = servedProcess{backend: be, process: s.Process}
 		for _, other := range g.servers {
@@ -98,26 +99,26 @@ func (g *redisGroup) serve(be *Backend, proven bool) {
 }
 
 // isServed reports whether be still has the process that leads, or led last.
-func (g *redisGroup) isServed(be *Backend) bool {
-	return be == g.served.backend && g.servers.of(be).Process == g.served.process
+func (g *group) isServed(be arbiter.Backend) bool {
+	return be == g.served.backend && g.servers.Of(be).Process == g.served.process
 }
 
 // refresh prepares for a decision, and reports whether there is evidence to base it on. There is none if the
 // patterns select a primary that doesn't call itself one.
-func (g *redisGroup) refresh(now time.Time) bool {
-	g.servers.keep(g.backends)
+func (g *group) refresh(now time.Time) bool {
+	g.servers.Keep(g.Backends)
 	if g.servers[g.served.backend] == nil {
 		g.served = servedProcess{}
 	}
 
 	hasEvidence, overruled := false, false
-	for _, be := range g.backends {
-		s := g.servers.of(be)
+	for _, be := range g.Backends {
+		s := g.servers.Of(be)
 		if s.listedAt.IsZero() {
 			s.listedAt = now
 		}
 		hasEvidence = hasEvidence || s.Process != "" || (s.busy && !s.known)
-		overruled = overruled || (be.observation.Report.Primary && !s.Claims)
+		overruled = overruled || (be.Observation().Report.Primary && !s.Claims)
 	}
 	if !hasEvidence || overruled {
 		return false
@@ -129,22 +130,22 @@ func (g *redisGroup) refresh(now time.Time) bool {
 
 // findPrimaries works out whom each replica follows. Addresses can differ behind NAT, and a replica keeps its
 // old history until it has connected, so each is the other's fallback.
-func (g *redisGroup) findPrimaries() {
+func (g *group) findPrimaries() {
 	for _, s := range g.servers {
 		s.primary = nil
 		if !s.isReplica() {
 			continue
 		}
 
-		byAddress := g.find(func(be *Backend, _ *redisServer) bool {
-			return s.Upstream == hostPort(be.HTTP) || s.Upstream == be.Pool.Addr
+		byAddress := g.find(func(be arbiter.Backend, _ *server) bool {
+			return s.Upstream == arbiter.HostPort(be.Address().HTTP) || s.Upstream == be.DialAddr()
 		})
-		byHistory := g.find(func(_ *Backend, other *redisServer) bool {
+		byHistory := g.find(func(_ arbiter.Backend, other *server) bool {
 			return other.Claims && s.History != "" && s.History == other.History
 		})
 		if s.Linked {
 			// A server that has been busy ever since we met it has not shown its history.
-			busy := g.find(func(_ *Backend, other *redisServer) bool { return other.busy && !other.known })
+			busy := g.find(func(_ arbiter.Backend, other *server) bool { return other.busy && !other.known })
 			s.primary = cmp.Or(byHistory, byAddress, busy)
 		} else {
 			s.primary = cmp.Or(byAddress, byHistory)
@@ -153,9 +154,9 @@ func (g *redisGroup) findPrimaries() {
 }
 
 // find returns the first backend that satisfies match, or nil.
-func (g *redisGroup) find(match func(*Backend, *redisServer) bool) *Backend {
-	for _, be := range g.backends {
-		if match(be, g.servers.of(be)) {
+func (g *group) find(match func(arbiter.Backend, *server) bool) arbiter.Backend {
+	for _, be := range g.Backends {
+		if match(be, g.servers.Of(be)) {
 			return be
 		}
 	}
@@ -166,20 +167,19 @@ func (g *redisGroup) find(match func(*Backend, *redisServer) bool) *Backend {
 // it has no way to notice, but a slow command must not cost it its messages.
 const frozenTime = 10 * time.Second
 
-// markClosures closes the writers of every backend but keep, and the readers of a frozen one if they have
-// somewhere else to go. keep may be nil.
-func (g *redisGroup) markClosures(d *decision, keep *Backend, now time.Time) {
-	v := d.view
-	v.closeRemoved = NotPrimary
-	for i := range v.Nodes {
-		n := &v.Nodes[i]
+// findTrouble reports that no backend but keep is the primary, and that a frozen one is lost if its readers
+// have somewhere else to go. keep may be nil.
+func (g *group) findTrouble(d *arbiter.Decision, keep arbiter.Backend) {
+	d.SetTroubleOfRemoved(arbiter.Trouble{NotPrimary: true})
+	for _, n := range d.Nodes {
 		if n.Backend == keep {
 			continue
 		}
 
-		n.closeWriters = NotPrimary
-		if n.TimedOut() && len(v.Readers) > 0 && d.reached(g.servers.of(n.Backend).silentSince.Add(frozenTime), now) {
-			n.closeReaders = Unreachable
+		trouble := arbiter.Trouble{NotPrimary: true}
+		if n.TimedOut() && len(d.Readers) > 0 {
+			trouble.LostAt = g.servers.Of(n.Backend).silentSince.Add(frozenTime)
 		}
+		d.SetTrouble(n.Backend, trouble)
 	}
 }

@@ -1,4 +1,4 @@
-package routing
+package terms
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/routing/arbiter"
 )
 
 // The rules in this file are explained under "Choosing which cluster to serve" in
@@ -18,7 +19,7 @@ const startupWait = time.Second
 // A nodeReport pairs a backend's address with its health report. The report is empty if the backend
 // is failing its checks.
 type nodeReport struct {
-	address Address
+	address arbiter.Address
 	report  healthcheck.Report
 }
 
@@ -26,9 +27,9 @@ type nodeReport struct {
 func (r nodeReport) hasLeader() bool { return r.report.Primary || r.report.Following }
 
 // listsMember reports whether the node has a leader and includes addr in its member list.
-func (r nodeReport) listsMember(addr Address) bool {
+func (r nodeReport) listsMember(addr arbiter.Address) bool {
 	return r.hasLeader() && slices.ContainsFunc(r.report.Members, func(m healthcheck.Member) bool {
-		return addr.sameAs(Address{HTTP: m.HTTP, Health: m.Health})
+		return addr.SameAs(arbiter.Address{HTTP: m.HTTP, Health: m.Health})
 	})
 }
 
@@ -138,7 +139,7 @@ type clusterChoice struct {
 
 // next returns the cluster to serve in light of the latest reports from all backends. clusters must
 // be the result of groupByCluster(reports), and started indicates that startupWait has elapsed.
-func (ch clusterChoice) next(configured []Address, reports []nodeReport, clusters []clusterState, started bool) clusterChoice {
+func (ch clusterChoice) next(configured []arbiter.Address, reports []nodeReport, clusters []clusterState, started bool) clusterChoice {
 	// A node that has only just joined lists no members, and we need them to recognise a successor.
 	if c := findCluster(clusters, ch.id); c != nil && len(c.members) > 0 {
 		ch.clusterState = *c
@@ -180,11 +181,11 @@ func (ch clusterChoice) next(configured []Address, reports []nodeReport, cluster
 // order to break ties. certain is true if further reports cannot change the result. A backend that
 // is failing its checks counts towards a cluster that lists it as a member, provided that cluster
 // has a leader.
-func majorityCluster(backends []Address, reports []nodeReport) (id string, certain bool) {
+func majorityCluster(backends []arbiter.Address, reports []nodeReport) (id string, certain bool) {
 	counts := make(map[string]int)
 	known := 0
 	for _, be := range backends {
-		i := slices.IndexFunc(reports, func(nr nodeReport) bool { return nr.address.sameAs(be) })
+		i := slices.IndexFunc(reports, func(nr nodeReport) bool { return nr.address.SameAs(be) })
 		if i >= 0 && reports[i].report.Cluster == "" {
 			i = slices.IndexFunc(reports, func(nr nodeReport) bool { return nr.listsMember(be) })
 		}
@@ -203,9 +204,9 @@ func majorityCluster(backends []Address, reports []nodeReport) (id string, certa
 	return id, counts[id] > len(backends)/2 || known == len(backends)
 }
 
-// explainAbsence returns View.ReplacedReason or View.Doubt if the backends belong to another cluster than
+// explainAbsence returns Routing.ReplacedReason or Routing.Doubt if the backends belong to another cluster than
 // the chosen one. Its predecessor only raises a doubt, because the chosen one may merely be restarting.
-func (ch clusterChoice) explainAbsence(backends []Address, reports []nodeReport, clusters []clusterState) (replaced, doubt string) {
+func (ch clusterChoice) explainAbsence(backends []arbiter.Address, reports []nodeReport, clusters []clusterState) (replaced, doubt string) {
 	if ch.id == "" || findCluster(clusters, ch.id) != nil {
 		return "", ""
 	}
