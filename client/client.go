@@ -31,8 +31,8 @@
 // but not its cause (see [context.Cause]), which in an errgroup is the error of another call.
 //
 // The timeout does not apply to calls that block by design: [Client.Watch], [Client.Changes],
-// [Client.Wait], [Client.Lock] and [Client.Register]. They keep retrying through outages until their
-// context is done, and log a warning to the default log/slog logger if an outage persists.
+// [Client.Mirror], [Client.Wait], [Client.Lock] and [Client.Register]. They keep retrying through outages
+// until their context is done, and log a warning to the default log/slog logger if an outage persists.
 //
 // # Concurrent calls
 //

@@ -35,8 +35,16 @@ func (p pageItem) expiringItem(received time.Time) Item {
 func (c *Client) fetchPage(ctx context.Context, r request) (*page, error) {
 	r.wantsPage = true
 	resp, err := c.send(ctx, r)
-	if err != nil || resp.page != nil {
-		return resp.page, err
+	if err != nil {
+		return nil, err
+	}
+	return decodePage(resp)
+}
+
+// decodePage returns the page in a successful response.
+func decodePage(resp response) (*page, error) {
+	if resp.page != nil {
+		return resp.page, nil
 	}
 
 	var body struct {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"io"
 	"net/http"
 	"time"
 
@@ -60,6 +61,9 @@ type request struct {
 
 	wantsPage bool                        // ask for a page in the binary form
 	onItem    func(kvbinary.Item[string]) // if set, receives that page's items instead of response.page
+
+	// readEvents, if set, asks for a stream of events and reads it. Its error is that of the attempt.
+	readEvents func(io.Reader) error
 
 	// Timeout settings. Defaults are applied by withTimeouts.
 	wait             time.Duration // how long a long poll may block on the server
@@ -143,6 +147,11 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	if r.batcher != nil {
 		r.batcher.active.Add(1)
 		defer r.batcher.active.Add(-1)
+	}
+
+	if r.isWrite {
+		writeSteps.Add(1)
+		defer writeSteps.Add(1)
 	}
 
 	rt := newRetrier(c, c.withTimeouts(ctx, r))

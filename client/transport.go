@@ -189,7 +189,9 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	} else if r.method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if r.wantsPage {
+	if r.readEvents != nil {
+		req.Header.Set("Accept", eventStreamType+", "+kvbinary.MediaType+";q=0.9")
+	} else if r.wantsPage {
 		req.Header.Set("Accept", kvbinary.MediaType)
 	}
 	if r.idempotencyKey != "" {
@@ -211,8 +213,12 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 	}
 	defer resp.Body.Close()
 
-	result := response{status: resp.StatusCode, header: resp.Header, etag: parseETag(resp.Header.Get("Etag"))}
 	source := progressReader{resp.Body, progress}
+	if r.readEvents != nil && resp.StatusCode == http.StatusOK && strings.HasPrefix(resp.Header.Get("Content-Type"), eventStreamType) {
+		return response{}, r.readEvents(source)
+	}
+
+	result := response{status: resp.StatusCode, header: resp.Header, etag: parseETag(resp.Header.Get("Etag"))}
 	isBinary := strings.HasPrefix(resp.Header.Get("Content-Type"), kvbinary.MediaType)
 	if r.wantsPage && isBinary && resp.StatusCode == http.StatusOK {
 		result.page, err = readBinaryPage(source, r.onItem)

@@ -2,32 +2,38 @@ package client
 
 import (
 	"context"
-	"errors"
 	"iter"
-	"net/url"
-	"slices"
-	"strings"
+	"sync/atomic"
 	"time"
 )
 
-// resyncDelay keeps a watch from rereading all keys in a tight loop if it keeps getting too_old
-// errors.
-const resyncDelay = 100 * time.Millisecond
+// quickTurn is the longest that the body of a watch's loop can run without having had time to write
+// through another process.
+const quickTurn = 250 * time.Microsecond
+
+// writeSteps counts the starts and the ends of this process's writes, through all of its clients.
+var writeSteps atomic.Uint64
 
 // Watch returns an iterator that yields all keys with the given prefix, first immediately and then
 // after each change. Each map is a consistent snapshot, but intermediate states may be skipped. Only
 // the changes are sent over the network.
 //
+// States don't queue up behind a slow loop, which gets the newest one next. That state includes the
+// writes that the loop's body has made. To read the keys from other goroutines, or to know how current
+// they are, use [Client.Mirror].
+//
 // The same map is yielded every time and is updated in place between iterations. Do not modify it. Use
 // [maps.Clone] to keep a snapshot or pass one to another goroutine.
 //
-// Watch keeps retrying through outages, and switches away from a hung server within about 6 s. The last
-// element it yields is an error: the context's error when ctx is done, or an [Error] if the cluster
-// rejects the read.
+// Watch keeps retrying through outages, and switches away from a hung server within about 6 s. It logs
+// a warning if the keys change faster than it can read them. The last element it yields is an error:
+// the context's error when ctx is done, or an [Error] if the cluster rejects the read.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]Item, error] {
 	return func(yield func(map[string]Item, error) bool) {
-		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		w.run(ctx, func(_ []Change, err error) bool { return yield(w.items, err) })
+		items := map[string]Item{}
+		if err := c.watch(ctx, prefix, items, func([]Change) bool { return yield(items, nil) }); err != nil {
+			yield(nil, err)
+		}
 	}
 }
 
@@ -43,97 +49,30 @@ type Change struct {
 // may keep or modify the slices.
 func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change, error] {
 	return func(yield func([]Change, error) bool) {
-		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		w.run(ctx, yield)
+		if err := c.watch(ctx, prefix, map[string]Item{}, func(changes []Change) bool { return yield(changes, nil) }); err != nil {
+			yield(nil, err)
+		}
 	}
 }
 
-// A watcher maintains a local copy of the keys under a prefix.
-type watcher struct {
-	client *Client
-	prefix string
-	items  map[string]Item
-	since  string // position to resume from; if empty, all keys are read
-}
-
-// run yields the initial keys and then each non-empty set of changes. It returns after yielding an
-// error or when yield returns false.
-func (w *watcher) run(ctx context.Context, yield func([]Change, error) bool) {
+// watch keeps items up to date, and calls body with the initial keys and then with each non-empty set
+// of changes. It returns nil when body returns false.
+func (c *Client) watch(ctx context.Context, prefix string, items map[string]Item, body func([]Change) bool) error {
+	f := feed{client: c, prefix: prefix}
 	first := true
-	for {
-		updates, err := w.fetchUpdates(ctx)
-		if errors.Is(err, errTooOld) {
-			w.since = ""
-			sleep(ctx, resyncDelay)
-			continue
-		}
-		if err != nil {
-			w.items = nil
-			yield(nil, err)
-			return
-		}
-
-		changed := w.apply(updates)
-		if (first || len(changed) > 0) && !yield(changed, nil) {
-			return
+	return f.run(ctx, "", func(r round) bool {
+		changes := r.changesTo(items)
+		if len(changes) == 0 && !first {
+			return true
 		}
 		first = false
-	}
-}
+		applyChanges(items, changes)
 
-// fetchUpdates reads pages until it reaches a consistent state, and returns the updates to apply to
-// w.items. Deleted keys have an ETag of 0.
-func (w *watcher) fetchUpdates(ctx context.Context) (map[string]Item, error) {
-	updates := map[string]Item{}
-	if w.since == "" {
-		for key := range w.items {
-			updates[key] = Item{Key: key} // assume deleted unless it appears in a page
+		start, steps := time.Now(), writeSteps.Load()
+		more := body(changes)
+		if took := time.Since(start); took > quickTurn || writeSteps.Load()-steps >= 2 {
+			f.skipOlderStates(took)
 		}
-	}
-
-	longPoll := w.since != ""
-	for {
-		r := request{retryForever: true}
-		r.path = "/kv?consistency=linearizable&prefix=" + url.QueryEscape(w.prefix) + "&since=" + url.QueryEscape(w.since)
-		if longPoll {
-			r.wait = pollWait
-			r.path += "&wait=" + pollWait.String()
-		}
-
-		p, err := w.client.fetchPage(ctx, r)
-		if err != nil {
-			return nil, err
-		}
-		if p.Since == "" {
-			return nil, unexpectedResponse("no position")
-		}
-
-		for _, it := range p.items {
-			updates[it.Key] = it.item()
-		}
-		w.since = p.Since
-		if !p.More {
-			return updates, nil
-		}
-		longPoll = false
-	}
-}
-
-// apply applies updates to the local copy and returns those that changed it, sorted by key.
-func (w *watcher) apply(updates map[string]Item) (changed []Change) {
-	for key, it := range updates {
-		old, existed := w.items[key]
-		switch {
-		case it.ETag == 0 && existed:
-			delete(w.items, key)
-		case it.ETag != 0 && it != old: // compare values too, since a restore can reuse an ETag
-			w.items[key] = it
-		default:
-			continue
-		}
-		changed = append(changed, Change{Item: it, Deleted: it.ETag == 0})
-	}
-
-	slices.SortFunc(changed, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
-	return changed
+		return more
+	})
 }

@@ -1,0 +1,218 @@
+package client
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json/v2"
+	"errors"
+	"io"
+	"math"
+	"math/rand/v2"
+	"time"
+)
+
+const eventStreamType = "text/event-stream"
+
+const (
+	// minFirstEventLimit and a few round trips are how long a new stream may stay silent. Nodes send the
+	// first event immediately, and behind a proxy that buffers, the watch stalls for this long.
+	minFirstEventLimit = 500 * time.Millisecond
+
+	// maxSilence is how long a stream may stay silent after that. Heartbeats come every 3 s.
+	maxSilence = pollWait + blockingProgressLimit
+
+	// maxUnreadTime is how long a stream may go unread before its events are not worth reading.
+	maxUnreadTime = time.Second
+
+	// Leaving a stream costs its connection, so a feed opens at most one per streamInterval. After
+	// failures, it polls for four times as long each time, up to maxStreamInterval.
+	streamInterval    = time.Second
+	maxStreamInterval = time.Minute
+
+	// A heartbeat's time is measured by the server's clock, from the start of the stream. To allow for a
+	// clock that runs fast, one part in driftDivisor is taken off, and a stream is replaced after one to
+	// two times minStreamLife.
+	driftDivisor  = 1000
+	minStreamLife = 5 * time.Minute
+)
+
+var (
+	errStreamEnded = errors.New("the stream ended")
+	errStreamLags  = errors.New("the stream lags behind the cluster")
+)
+
+// streamPacing decides when a feed may try a stream.
+type streamPacing struct {
+	due      time.Time
+	interval time.Duration // since the last failure
+	answered bool          // the last stream delivered an event
+	leave    bool          // the open stream must be closed after the current event
+}
+
+func (p *streamPacing) isDue() bool { return !time.Now().Before(p.due) }
+
+// ended records the end of a stream that was requested at the given time.
+func (p *streamPacing) ended(sent time.Time, failed bool) {
+	if time.Since(sent) > maxStreamInterval {
+		p.interval = 0
+	}
+
+	p.due = sent.Add(streamInterval)
+	if failed {
+		p.interval = min(4*max(p.interval, streamInterval), maxStreamInterval-2*pollWait)
+		p.due = time.Now().Add(p.interval/2 + rand.N(p.interval/2))
+	}
+}
+
+// stream makes one attempt at a stream, and reads it until it ends. It reports no errors, because the
+// next poll runs into any that last, and knows which of them to retry.
+func (f *feed) stream(ctx context.Context) {
+	c := f.client
+	s := eventStream{feed: f, firstEventLimit: min(minFirstEventLimit+4*f.roundTrip, maxSilence)}
+	f.streams.answered, f.streams.leave = false, false
+
+	// A node that has no streams treats the request as a long poll.
+	r := f.newRequest(pollWait)
+	r.onStart = func(w *watchdog) { s.sent, s.watchdog = time.Now(), w }
+	r.transport, r.progressLimit = c.transport, s.firstEventLimit
+	r.readEvents = func(body io.Reader) error { return s.read(ctx, body) }
+
+	server := c.rotation.first()
+	resp, err := c.attempt(ctx, c.urls[server], r)
+	stalled := errors.Is(err, errAttemptTimeout) && !f.streams.leave && !f.stopped
+	f.streams.ended(s.sent, !f.streams.answered || stalled || errors.Is(err, errStreamLags))
+
+	switch {
+	case stalled && f.streams.answered:
+		switched := c.rotation.recordFailure(server, true, resp.waitingSince)
+		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && switched {
+			pool.CloseIdleConnections() // whatever broke this connection probably broke those too
+		}
+	case err == nil:
+		if p, err := decodePage(resp); err == nil {
+			_ = f.receivePolled(ctx, p, s.sent)
+		}
+	}
+}
+
+// An eventStream is one response with server-sent events. docs/reference/api.md describes them.
+type eventStream struct {
+	feed            *feed
+	watchdog        *watchdog
+	firstEventLimit time.Duration
+	sent            time.Time // when the request was sent
+	confirmed       time.Time // by the request itself, or by the last heartbeat
+	expires         time.Time
+	data            eventData // reused, to save allocations
+}
+
+// eventData is the JSON of a page or a heartbeat.
+type eventData struct {
+	Items []struct {
+		Key        string `json:"key"`
+		Value      string `json:"value"`
+		KeyBytes   []byte `json:"key_base64"`
+		ValueBytes []byte `json:"value_base64"`
+		ETag       string `json:"etag"`
+	} `json:"items"`
+	More        bool  `json:"more"`
+	Reset       bool  `json:"reset"`
+	ConfirmedMS int64 `json:"confirmed_ms"`
+}
+
+// read passes the events in body to the feed, and returns the reason why it stopped.
+func (s *eventStream) read(ctx context.Context, body io.Reader) error {
+	f := s.feed
+	s.confirmed, s.expires = s.sent, s.sent.Add(minStreamLife+rand.N(minStreamLife))
+
+	events := bufio.NewScanner(body)
+	events.Buffer(make([]byte, 2<<10), math.MaxInt)
+	events.Split(splitEvents())
+	for !f.stopped && !f.streams.leave && events.Scan() && ctx.Err() == nil {
+		if !f.streams.answered {
+			s.watchdog.update(func() { s.watchdog.progressLimit = maxSilence })
+		}
+		if err := s.handle(ctx, events.Bytes()); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(events.Err(), errStreamEnded)
+}
+
+// splitEvents returns a function that splits a stream at its empty lines, and drops an unfinished event.
+func splitEvents() bufio.SplitFunc {
+	searched := 0
+	return func(data []byte, _ bool) (advance int, event []byte, err error) {
+		i := bytes.Index(data[searched:], []byte("\n\n"))
+		if i < 0 {
+			searched = max(len(data)-1, 0)
+			return 0, nil, nil
+		}
+
+		end := searched + i
+		searched = 0
+		return end + 2, data[:end], nil
+	}
+}
+
+func (s *eventStream) handle(ctx context.Context, event []byte) error {
+	var id, name, data []byte
+	for line := range bytes.SplitSeq(event, []byte("\n")) {
+		switch field, value, _ := bytes.Cut(line, []byte(": ")); string(field) {
+		case "id":
+			id = value
+		case "event":
+			name = value
+		case "data":
+			data = value
+		}
+	}
+
+	isHeartbeat := string(name) == "heartbeat"
+	if data == nil || name != nil && !isHeartbeat {
+		return nil // a comment, or an event of a later version
+	}
+
+	clear(s.data.Items)
+	s.data = eventData{Items: s.data.Items[:0]}
+	if len(id) == 0 || json.Unmarshal(data, &s.data) != nil {
+		return unexpectedResponse("not an event of a watch")
+	}
+	s.feed.streams.answered = true
+
+	if isHeartbeat {
+		return s.handleHeartbeat(ctx, string(id))
+	}
+
+	updates := make([]Change, len(s.data.Items))
+	for i, it := range s.data.Items {
+		item := Item{Key: it.Key + string(it.KeyBytes), Value: it.Value + string(it.ValueBytes), ETag: parseETag(it.ETag)}
+		updates[i] = Change{Item: item, Deleted: item.ETag == 0}
+	}
+	s.feed.receive(ctx, round{updates: updates, reset: s.data.Reset, position: string(id), confirmed: s.confirmed}, s.data.More)
+	return nil
+}
+
+func (s *eventStream) handleHeartbeat(ctx context.Context, position string) error {
+	if s.feed.isPartial() {
+		return nil // it says nothing about the state that was last delivered
+	}
+
+	elapsed := time.Duration(s.data.ConfirmedMS) * time.Millisecond
+	confirmed := s.sent.Add(elapsed - elapsed/driftDivisor)
+	if confirmed.After(time.Now()) || age(confirmed) > pollWait+s.firstEventLimit {
+		// Either a clock has jumped, or the events are queueing up on their way, which polls cannot do.
+		return errStreamLags
+	}
+
+	if confirmed.After(s.confirmed) {
+		s.confirmed = confirmed
+	}
+	s.feed.receive(ctx, round{position: position, confirmed: s.confirmed}, false)
+	if time.Now().After(s.expires) {
+		return errStreamEnded
+	}
+	return nil
+}
