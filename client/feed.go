@@ -182,7 +182,7 @@ func (f *feed) receivePolled(ctx context.Context, p *page, sent time.Time) error
 
 	updates := make([]Change, len(p.items))
 	for i, it := range p.items {
-		updates[i] = Change{Item: it.item(), Deleted: it.ETag == 0}
+		updates[i] = it.change()
 	}
 	f.receive(ctx, round{updates: updates, reset: f.next.position == "", position: p.Since, confirmed: sent}, p.More)
 	return nil

@@ -1,6 +1,8 @@
 package client_test
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -135,6 +137,7 @@ func TestMirrorIgnoresHeartbeatsThatProveNothing(t *testing.T) {
 func TestMirrorLeavesStreamThatLags(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		db, sent := scriptedStream(t, func(ctx context.Context, w io.Writer) {
+			_, _ = io.WriteString(w, pageEvent(1, `{"items":[]}`))
 			for n := time.Duration(0); ctx.Err() == nil; n++ {
 				_, _ = io.WriteString(w, heartbeatEvent(1, n*time.Second))
 				pause(ctx, 2*time.Second)
@@ -220,6 +223,8 @@ func TestMirrorFollowsClusterThroughFailover(t *testing.T) {
 	followed, synced := openMirror(t, db, "m/"), openMirror(t, db, "m/")
 
 	values := []string{"", "plain", "\"\\\n\n\u2028é", "\xff\x00", strings.Repeat("large", 100_000)}
+	t.Run("the shortcut knows the pages of nodes", func(t *testing.T) { testPagesAreScanned(t, db, cluster.URL, values) })
+
 	for i := range 4 * len(values) {
 		if i == 2*len(values)+2 {
 			cluster.CrashLeader()
@@ -246,4 +251,23 @@ func TestMirrorFollowsClusterThroughFailover(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A change to the nodes' JSON would otherwise only make watches slower.
+func testPagesAreScanned(t *testing.T, db *client.Client, url string, values []string) {
+	for _, value := range values[:len(values)-1] {
+		if _, err := db.Put(t.Context(), "scan/"+value, value, time.Hour); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for lines := bufio.NewScanner(harness.OpenWatch(t, url+"/kv?prefix=scan/").Response.Body); lines.Scan(); {
+		if data, ok := bytes.CutPrefix(lines.Bytes(), []byte("data: ")); ok {
+			if !client.ScansPage(data) {
+				t.Errorf("could not scan %s", data)
+			}
+			return
+		}
+	}
+	t.Error("the stream had no page")
 }

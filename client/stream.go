@@ -5,7 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json/v2"
+	"encoding/json"
 	"errors"
 	"io"
 	"math"
@@ -105,21 +105,7 @@ type eventStream struct {
 	sent            time.Time // when the request was sent
 	confirmed       time.Time // by the request itself, or by the last heartbeat
 	expires         time.Time
-	data            eventData // reused, to save allocations
-}
-
-// eventData is the JSON of a page or a heartbeat.
-type eventData struct {
-	Items []struct {
-		Key        string `json:"key"`
-		Value      string `json:"value"`
-		KeyBytes   []byte `json:"key_base64"`
-		ValueBytes []byte `json:"value_base64"`
-		ETag       string `json:"etag"`
-	} `json:"items"`
-	More        bool  `json:"more"`
-	Reset       bool  `json:"reset"`
-	ConfirmedMS int64 `json:"confirmed_ms"`
+	pages           pageScanner
 }
 
 // read passes the events in body to the feed, and returns the reason why it stopped.
@@ -170,37 +156,44 @@ func (s *eventStream) handle(ctx context.Context, event []byte) error {
 		}
 	}
 
-	isHeartbeat := string(name) == "heartbeat"
-	if data == nil || name != nil && !isHeartbeat {
-		return nil // a comment, or an event of a later version
+	switch {
+	case data == nil: // a comment
+	case len(id) == 0:
+		return unexpectedResponse("no position")
+	case name == nil:
+		return s.handlePage(ctx, string(id), data)
+	case string(name) == "heartbeat":
+		return s.handleHeartbeat(ctx, string(id), data)
 	}
-
-	clear(s.data.Items)
-	s.data = eventData{Items: s.data.Items[:0]}
-	if len(id) == 0 || json.Unmarshal(data, &s.data) != nil {
-		return unexpectedResponse("not an event of a watch")
-	}
-	s.feed.streams.answered = true
-
-	if isHeartbeat {
-		return s.handleHeartbeat(ctx, string(id))
-	}
-
-	updates := make([]Change, len(s.data.Items))
-	for i, it := range s.data.Items {
-		item := Item{Key: it.Key + string(it.KeyBytes), Value: it.Value + string(it.ValueBytes), ETag: parseETag(it.ETag)}
-		updates[i] = Change{Item: item, Deleted: item.ETag == 0}
-	}
-	s.feed.receive(ctx, round{updates: updates, reset: s.data.Reset, position: string(id), confirmed: s.confirmed}, s.data.More)
 	return nil
 }
 
-func (s *eventStream) handleHeartbeat(ctx context.Context, position string) error {
+func (s *eventStream) handlePage(ctx context.Context, position string, data []byte) error {
+	p, ok := s.pages.scan(data)
+	if !ok {
+		var err error
+		if p, err = unmarshalEventPage(data); err != nil {
+			return err
+		}
+	}
+
+	s.feed.streams.answered = true
+	s.feed.receive(ctx, round{updates: p.updates, reset: p.reset, position: position, confirmed: s.confirmed}, p.more)
+	return nil
+}
+
+func (s *eventStream) handleHeartbeat(ctx context.Context, position string, data []byte) error {
+	var heartbeat struct {
+		ConfirmedMS int64 `json:"confirmed_ms"`
+	}
+	if err := json.Unmarshal(data, &heartbeat); err != nil {
+		return err
+	}
 	if s.feed.isPartial() {
 		return nil // it says nothing about the state that was last delivered
 	}
 
-	elapsed := time.Duration(s.data.ConfirmedMS) * time.Millisecond
+	elapsed := time.Duration(heartbeat.ConfirmedMS) * time.Millisecond
 	confirmed := s.sent.Add(elapsed - elapsed/driftDivisor)
 	if confirmed.After(time.Now()) || age(confirmed) > pollWait+s.firstEventLimit {
 		// Either a clock has jumped, or the events are queueing up on their way, which polls cannot do.
