@@ -127,6 +127,7 @@ func TestThirdPartyProxiesWorkAsDocumented(t *testing.T) {
 			checkReadsAreBalanced(c, frontend)
 			checkPassthrough(c, frontend)
 			checkBinaryFormPasses(c, frontend)
+			checkWatchPasses(t, c, frontend)
 			checkTLSUpgradeIgnored(c, frontend)
 			if proxy.tuned {
 				checkUnknownMethodGoesToLeader(c, frontend)

@@ -10,3 +10,6 @@ func (s *Server) Reserve(client netip.Addr, bytes int) bool {
 
 // Release undoes Reserve.
 func (s *Server) Release(client netip.Addr, bytes int) { s.memory.Release(client, int64(bytes)) }
+
+// Server returns the server that received the request.
+func (x *Exchange) Server() *Server { return x.server }

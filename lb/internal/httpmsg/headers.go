@@ -52,8 +52,11 @@ var hopByHop = []string{
 // because it stops nginx from compressing the response.
 var (
 	replacedInRequests = newHeaderSet(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
-		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWithdraw, protocol.HeaderWaited)...)
-	replacedInResponses = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader, protocol.HeaderBuffered)...)
+		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWithdraw, protocol.HeaderWaited,
+		protocol.HeaderElapsed)...)
+	// The position covers the minimum index, which would not apply to a cluster that has replaced the first.
+	replacedInResumedWatches = newHeaderSet(protocol.HeaderLastEventID, protocol.HeaderMinIndex)
+	replacedInResponses      = newHeaderSet(append(hopByHop, "Date", "Content-Encoding", IDHeader, protocol.HeaderBuffered)...)
 )
 
 // endToEnd lists the headers that must not appear in Connection (RFC 9110, section 7.6.1).

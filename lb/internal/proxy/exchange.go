@@ -67,17 +67,15 @@ func (x *exchange) start() {
 	}, &x.req.out, x.policy)
 }
 
-// tryBackends runs the retry loop and reports whether the last attempt produced a response to
-// forward. If not, it has already responded to the client with an error.
-func (x *exchange) tryBackends() bool {
+// tryBackends runs the retry loop, starting with backend, or by holding the request if that is nil. It
+// returns nil if the last attempt produced a response to forward.
+func (x *exchange) tryBackends(backend *routing.Backend) *failure {
 	registry := x.proxy.Registry
-	backend := x.policy.pick(registry.View()) // if nil, hold the request before the next attempt
 	needsNewConn := false
 	for {
 		order, waited := x.nextOrder(backend)
 		if waited != waitReady {
-			x.fail(waited, upstream.Result{})
-			return false
+			return x.newFailure(waited, upstream.Result{})
 		}
 
 		order.NeedsNewConn = needsNewConn
@@ -92,7 +90,7 @@ func (x *exchange) tryBackends() bool {
 
 		verdict := x.policy.next(result)
 		if verdict == retry.Forward {
-			return true
+			return nil
 		}
 
 		x.trip.Discard()
@@ -104,8 +102,7 @@ func (x *exchange) tryBackends() bool {
 
 		switch verdict {
 		case retry.Fail:
-			x.fail(waitReady, result)
-			return false
+			return x.newFailure(waitReady, result)
 		case retry.Hold, retry.Replay:
 			backend = nil
 		case retry.RetrySame:
@@ -117,8 +114,7 @@ func (x *exchange) tryBackends() bool {
 		// Don't retry a write after the client has disconnected, or it could overwrite the client's
 		// next write. If the write is held, the waiter does this check.
 		if backend != nil && !x.req.isRead() && x.waiter.checkClient() == waitClientGone {
-			x.fail(waitClientGone, upstream.Result{})
-			return false
+			return x.newFailure(waitClientGone, upstream.Result{})
 		}
 		x.proxy.Traffic.Retries[verdict].Add(1)
 	}
@@ -171,7 +167,7 @@ func (x *exchange) forward() (streamed bool) {
 
 	x.policy.release() // a slow client must not tie up a slot
 	x.record.Streamed = true
-	x.trip.Relay(func(sent int64, err error) {
+	done := func(sent int64, err error) {
 		x.record.Bytes = sent
 		if err != nil {
 			cause, byClient := describeStreamError(err, x.req.settings)
@@ -182,7 +178,13 @@ func (x *exchange) forward() (streamed bool) {
 			}
 		}
 		x.finish()
-	})
+	}
+
+	if x.trip.IsWatch() {
+		x.trip.RelayWatch(x.watchResumer(), done)
+	} else {
+		x.trip.Relay(done)
+	}
 	return true
 }
 
@@ -201,8 +203,7 @@ func (x *exchange) newFailure(waited waitResult, last upstream.Result) *failure 
 }
 
 // fail responds with the balancer's own error to a request that has no response to forward.
-func (x *exchange) fail(waited waitResult, last upstream.Result) {
-	f := x.newFailure(waited, last)
+func (x *exchange) fail(f *failure) {
 	problem, outcome := f.problem()
 	if !f.clientGone() && !f.badUpload() {
 		x.proxy.Traffic.LogError(x.backend.Name(), problem, f.obstacle.err)

@@ -257,7 +257,8 @@ func describeStreamError(err error, settings *Settings) (cause string, byClient 
 	switch {
 	case isAnyOf(err, upstream.ErrClientGone, upstream.ErrClientStalled, upstream.ErrUploadFailed):
 		return err.Error(), true
-	case isAnyOf(err, upstream.ErrEvicted, upstream.ErrStranded, upstream.ErrOutOfTouch, upstream.ErrStopping):
+	case isAnyOf(err, upstream.ErrEvicted, upstream.ErrStranded, upstream.ErrOutOfTouch, upstream.ErrStopping,
+		upstream.ErrWatchSilent, errNotResumed):
 		return err.Error(), false
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return "the backend sent nothing for " + settings.BackendTimeout.String() + " (--backend-timeout)", false

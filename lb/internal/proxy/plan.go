@@ -51,6 +51,7 @@ type plan struct {
 	endpoint protocol.Endpoint
 	target   upstream.Target
 	pollWait time.Duration // how long a long poll may block; zero for other requests
+	isWatch  bool          // it may be answered with a stream of changes
 
 	// timeout is how long to wait for a backend to start responding. For a read, it covers all attempts
 	// and holds combined.
@@ -78,6 +79,7 @@ func classify(head *http1.Head, view *routing.View, settings *Settings) plan {
 		class:       settings.ReadPaths.Classify(head.Method, head.Target, endpoint),
 		endpoint:    endpoint,
 		pollWait:    parsePollWait(endpoint, head.Target),
+		isWatch:     endpoint == protocol.EndpointList && acceptsEvents(head),
 		timeout:     settings.BackendTimeout,
 		holdTimeout: settings.HoldTimeout,
 	}
@@ -123,7 +125,7 @@ type bodyShape struct {
 // withBody completes the plan once the body has been buffered.
 func (p plan) withBody(head *http1.Head, body bodyShape) plan {
 	p.isStreamed = body.isStreamed
-	p.isLongRunning = body.isStreamed || body.isUpgrade || p.pollWait > 0
+	p.isLongRunning = body.isStreamed || body.isUpgrade || p.pollWait > 0 || p.isWatch
 
 	if p.isRead() {
 		plainGet := string(head.Method) == fasthttp.MethodGet && head.Length == http1.Unframed
@@ -152,6 +154,22 @@ func acceptsStaleData(head *http1.Head) bool {
 	_, query, _ := bytes.Cut(head.Target, []byte("?"))
 	values, _ := url.ParseQuery(string(query)) // leave validation to the node
 	return cmp.Or(values.Get("consistency"), string(head.Get(protocol.HeaderConsistency))) == "eventual"
+}
+
+// acceptsEvents reports whether a GET names server-sent events in its Accept header. The node weighs that
+// against any other types.
+func acceptsEvents(head *http1.Head) bool {
+	for _, field := range head.Fields {
+		if !field.Is(fasthttp.HeaderAccept) {
+			continue
+		}
+		for element := range http1.Elements(field.Value) {
+			if http1.IsMediaType(element, protocol.EventStreamType) {
+				return string(head.Method) == fasthttp.MethodGet
+			}
+		}
+	}
+	return false
 }
 
 // parsePollWait returns how long a long poll asks to wait, or 0 if the request is not a long poll.

@@ -85,6 +85,9 @@ func (p *readPolicy) pickReader(view *routing.View, turn uint64) *routing.Backen
 	if p.needsStaleReader(view) {
 		return view.ForStaleReads().PickReader(p.req.endpoint, turn, p.triedStale)
 	}
+	if p.req.isWatch {
+		return pickForWatch(view, turn, p.tried)
+	}
 	return view.PickReader(p.req.endpoint, turn, p.tried)
 }
 
@@ -151,7 +154,8 @@ func (p *readPolicy) begin(backend *routing.Backend) (upstream.Order, waitResult
 		order.ConnectTimeout = min(settings.ConnectTimeout, settings.ReadAttemptTimeout)
 	}
 
-	order.Waited = order.Start.Sub(p.req.arrived)
+	order.Elapsed = order.Start.Sub(p.req.arrived)
+	order.Waited = order.Elapsed
 	if p.cutPollShort {
 		order.Waited = protocol.MaxWait
 	}

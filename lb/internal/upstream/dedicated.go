@@ -185,7 +185,7 @@ func (t *Trip) checkSequence() error {
 // EarlyHints because it only sends Link headers. Write errors are ignored, since they will recur on
 // the final response.
 func (t *Trip) forwardInterim() {
-	if t.req.Client.Head.IsHTTP10 || t.req.Client.Head.HasBody() {
+	if t.req.Client.Head.IsHTTP10 || t.req.Client.Head.HasBody() || t.isWatching {
 		return
 	}
 

@@ -32,6 +32,7 @@ type Request struct {
 	Target        Target
 	IsRead        bool
 	IsLongPoll    bool
+	IsWatch       bool // it asks a node for a stream of changes
 	IsLongRunning bool // known in advance to hold its connection for a long time
 
 	// Timeout replaces the attempt's deadline once a streamed request body has been sent, and whenever
@@ -66,6 +67,9 @@ func (t *Trip) buildRequest() *fasthttp.Request {
 	}
 	if t.req.IsLongPoll {
 		headers.AddUint(protocol.HeaderWaited, uint64(order.Waited.Milliseconds()))
+	}
+	if t.req.IsWatch {
+		headers.AddUint(protocol.HeaderElapsed, uint64(order.Elapsed.Milliseconds()))
 	}
 	return request
 }

@@ -25,6 +25,7 @@ func (t *Trip) bufferResponse(conn *pool.Conn) error {
 		return nil
 	case length <= httpmsg.MaxSmallResponse:
 		return t.readSmallBody(conn, length)
+	case t.isWatching: // it will be discarded
 	case t.isBodyReady() && t.req.Upload == nil && t.reserveResponse(length):
 		return t.readLargeBody(conn, length)
 	}

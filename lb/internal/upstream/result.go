@@ -98,6 +98,9 @@ func (t *Trip) responded() Result {
 	return r
 }
 
+// Status returns the status of the last attempt's response.
+func (t *Trip) Status() int { return t.response.Status }
+
 // Problem returns the error that the backend responded with. For a HEAD request, only its code is
 // known.
 func (t *Trip) Problem() protocol.Problem {

@@ -40,6 +40,7 @@ type streamKind uint8
 const (
 	download streamKind = iota // any other streamed response
 	events                     // server-sent events
+	watch                      // a node's events, which another node can continue
 	tunneled
 )
 
@@ -119,14 +120,17 @@ func (s *stream) clientLeft() {
 	}
 }
 
-// end closes both connections, since the stream may be blocked on either. Streams.mu must be held.
+// end closes both connections, since the stream may be blocked on either, unless it is a watch that can move
+// to another node. Streams.mu must be held.
 func (s *stream) end(cause error) {
 	s.cause = cause
 	s.all.remove(s)
 
-	if s.isHTTP10 { // without chunks, a close would look like the end of the body
+	switch {
+	case s.kind == watch && (cause == ErrOutOfTouch || cause == ErrStranded):
+	case s.isHTTP10: // without chunks, a close would look like the end of the body
 		s.client.Reset()
-	} else {
+	default:
 		s.client.CloseSoon()
 	}
 	_ = s.conn.Close()
@@ -155,7 +159,7 @@ func (all *Streams) add(s *stream, env *Env) {
 		all.byBackend[s.backend] = make(map[*stream]struct{})
 	}
 	all.byBackend[s.backend][s] = struct{}{}
-	if s.kind != tunneled { // Trip.admit has counted a tunnel
+	if s.kind != tunneled && s.kind != watch { // Trip.admit has counted those
 		all.young[s] = struct{}{}
 	}
 
@@ -239,7 +243,7 @@ type backendState struct {
 func (s *stream) check(state backendState) {
 	isOutOfTouch := (s.isGet && state.endsReaders) || (!s.isGet && state.endsWriters)
 	switch {
-	case state.isStopping && s.kind == events && s.isGet:
+	case state.isStopping && (s.kind == events || s.kind == watch) && s.isGet:
 		s.end(ErrStopping)
 	case isOutOfTouch && s.kind != download:
 		s.end(ErrOutOfTouch)

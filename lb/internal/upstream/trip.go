@@ -3,7 +3,8 @@
 //
 // An attempt uses either a mux (mux.go) or a dedicated connection (dedicated.go), where it buffers as
 // much of the response as it can (responsebody.go). Nothing but interim responses reaches the client
-// until the caller forwards the last attempt's response (forward.go).
+// until the caller forwards the last attempt's response (forward.go). Only a watch (watch.go) makes further
+// attempts after that.
 //
 // Only one goroutine at a time uses a Trip. Helper goroutines exist only for long-running requests: one
 // sends a large body (bodysender.go), one waits for the client of a quiet stream to leave (stream.go), and
@@ -48,7 +49,8 @@ type Order struct {
 
 	Mux *pool.Mux // tried before a dedicated connection, unless it is nil
 
-	Waited time.Duration // how long a long poll has waited already
+	Waited  time.Duration // how long a long poll has waited already
+	Elapsed time.Duration // see protocol.HeaderElapsed
 
 	// CanReplay is set for a write that the cluster deduplicates. Its attempt is aborted if another backend
 	// becomes the leader after Epoch.
@@ -68,6 +70,8 @@ type Trip struct {
 	req      *Request
 	watcher  Watcher
 	reserved int // bytes counted in Env.ResponseShares
+
+	isWatching bool // the client has the head of a watch's response, so attempts only resume it
 
 	attempt // current or most recent
 
@@ -159,5 +163,6 @@ func (t *Trip) Close() {
 	t.releaseResponse()
 
 	t.attempt = attempt{}
+	t.isWatching = false
 	t.Open(Env{}, nil, nil)
 }
