@@ -45,6 +45,29 @@ func TestMirrorKeepsItsPromisesThroughFaults(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
+
+			var mu sync.Mutex
+			previous := m.Snapshot()
+			last := writeNumber(t, previous.Items)
+			inspect := func() int {
+				mu.Lock()
+				defer mu.Unlock()
+
+				s := m.Snapshot()
+				number := writeNumber(t, s.Items)
+				if number < last {
+					t.Errorf("seed %d: the copy went back from write %d to %d", seed, last, number)
+				}
+				if want := f.lastWriteBefore(s.Confirmed); number < want {
+					t.Errorf("seed %d: the copy shows write %d, but claims to be as new as write %d", seed, number, want)
+				}
+				if writeNumber(t, previous.Items) != last {
+					t.Errorf("seed %d: an earlier snapshot was modified", seed)
+				}
+				last, previous = number, s
+				return number
+			}
+
 			var wg sync.WaitGroup
 			wg.Go(func() {
 				random := rand.New(rand.NewPCG(seed, 0))
@@ -57,27 +80,15 @@ func TestMirrorKeepsItsPromisesThroughFaults(t *testing.T) {
 				wg.Go(func() {
 					for pause(ctx, time.Duration(5+caller)*time.Second) {
 						want := f.lastWriteBefore(time.Now())
-						if m.Sync(ctx) == nil && writeNumber(t, m.Snapshot().Items) < want {
+						if m.Sync(ctx) == nil && inspect() < want {
 							t.Errorf("seed %d: Sync returned without write %d", seed, want)
 						}
 					}
 				})
 			}
 
-			last, previous := 0, m.Snapshot()
 			for !t.Failed() && pause(ctx, 40*time.Millisecond) {
-				s := m.Snapshot()
-				number := writeNumber(t, s.Items)
-				if number < last {
-					t.Errorf("seed %d: the copy went back from write %d to %d", seed, last, number)
-				}
-				if want := f.lastWriteBefore(s.Confirmed); number < want {
-					t.Errorf("seed %d: the copy shows write %d, but claims to be as new as write %d", seed, number, want)
-				}
-				if last != 0 && writeNumber(t, previous.Items) != last {
-					t.Errorf("seed %d: an earlier snapshot was modified", seed)
-				}
-				last, previous = number, s
+				inspect()
 			}
 			cancel()
 			wg.Wait()
@@ -85,7 +96,7 @@ func TestMirrorKeepsItsPromisesThroughFaults(t *testing.T) {
 			f.setFaults(feedFaults{})
 			time.Sleep(20 * time.Second)
 			synctest.Wait()
-			if got, want := writeNumber(t, m.Snapshot().Items), f.lastWriteBefore(time.Now()); got < want {
+			if got, want := inspect(), f.lastWriteBefore(time.Now()); got < want {
 				t.Errorf("seed %d: after the faults, the copy shows write %d, want %d", seed, got, want)
 			}
 		})

@@ -21,7 +21,10 @@ type kvVerb struct {
 	flags                    []string // the verb-specific flags that apply
 }
 
-var listFlags = []string{"start", "end", "reverse", "keys-only", "count", "json", "consistency"}
+var (
+	listFlags  = []string{"start", "end", "reverse", "keys-only", "count", "json", "consistency"}
+	watchFlags = []string{"json", "exec", "max-staleness"}
+)
 
 // kvVerbs is keyed by verb. A verb has a second entry if --prefix takes the place of its operand.
 var kvVerbs = map[string]kvVerb{
@@ -32,8 +35,8 @@ var kvVerbs = map[string]kvVerb{
 	"delete --prefix": {true, 0, 0, []string{"prefix", "all"}},
 	"list":            {false, 0, 1, listFlags},
 	"list --prefix":   {false, 0, 0, append([]string{"prefix"}, listFlags...)},
-	"watch":           {false, 1, 1, nil},
-	"watch --prefix":  {false, 0, 0, []string{"prefix"}},
+	"watch":           {false, 1, 1, watchFlags},
+	"watch --prefix":  {false, 0, 0, append([]string{"prefix"}, watchFlags...)},
 	"txn":             {true, 0, 0, nil},
 	"import":          {true, 0, 1, []string{"prefix", "overwrite"}},
 }
