@@ -91,9 +91,10 @@ func (r *Registry) Probe(be *Backend, timeout time.Duration) {
 	}
 
 	r.wg.Go(func() {
-		start := time.Now()
+		start, unanswered, wasResponsive := time.Now(), be.unanswered.Load(), !be.UnresponsiveFor(0)
 		if r.prober.checkReads(r.ctx, be, r.upkeep.SendsRequests, be.Timeouts.Raise(max(timeout, minProbeTimeout))) {
-			if r.upkeep.SendsRequests {
+			// A probe that waited out an outage says nothing about how slow the node is.
+			if r.upkeep.SendsRequests && wasResponsive && be.unanswered.Load() == unanswered {
 				be.Timeouts.Observe(time.Since(start))
 			}
 			be.Outlier.RecordResponse()

@@ -28,6 +28,7 @@ import (
 //	a:blocked    a's client port refuses connections from now on, and one fails; a:open undoes that
 //	a:tokens     a rejects unknown tokens from now on; a:public undoes that
 //	a:stuck      a cannot serve reads from now on, and rejects one; a:unstuck undoes that
+//	a:slow       a takes 2 s for a read from now on, and is probed
 //	a:suspect    a request contradicts a's last report
 //	a:drain      an operator drains a; a:resume undoes that
 //	reload=ab    the backends are now a and b
@@ -56,7 +57,7 @@ func scriptConfig(t *testing.T, settings string) Config {
 			cfg.Checks.ReplicaPath = ""
 		case "stand-in":
 			cfg.Checks.StandInPath = "/health"
-		case "send":
+		case "send", "redis":
 			cfg.Checks.PrimarySend = `INFO\r\n`
 			cfg.Checks.ReplicaMatch = []string{"^role:slave"}
 		default:
@@ -128,6 +129,8 @@ func (s *script) do(event string) {
 		switch verb {
 		case "blocked":
 			s.CheckPort(be)
+		case "slow":
+			s.Probe(be, 0)
 		case "stuck":
 			s.RecordRejectedRead(be)
 		}
@@ -172,6 +175,12 @@ func (s *script) checkPort(ctx context.Context, be *Backend, _ bool) error {
 }
 
 func (s *script) checkReads(ctx context.Context, be *Backend, _ bool, _ time.Duration) bool {
+	if s.ask(ctx, be, "slow") {
+		select {
+		case <-time.After(2 * time.Second):
+		case <-ctx.Done():
+		}
+	}
 	return !s.ask(ctx, be, "stuck")
 }
 
@@ -300,6 +309,12 @@ func (s *script) describe() string {
 	words = append(words, "readers="+readers)
 	if avoided != "" {
 		words = append(words, "avoided="+avoided)
+	}
+
+	for _, n := range v.Nodes {
+		if timeout := n.Backend.Timeouts.Raise(0); timeout >= time.Second {
+			words = append(words, fmt.Sprintf("timeout(%s)=%v", n.Name(), timeout.Round(time.Second)))
+		}
 	}
 
 	closed := make(map[string]string)
