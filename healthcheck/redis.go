@@ -1,6 +1,7 @@
 package healthcheck
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -28,7 +29,12 @@ type Evidence struct {
 	// Claims, somebody has therefore promoted it. Parent proves less, because a server that restarts from a
 	// snapshot can have one too.
 	WasReplica  bool
-	HasReplicas bool
+	HasReceived bool // it has received data from a primary, although perhaps not a whole snapshot
+	RoleChanges int  // how often it has run REPLICAOF, if INFO includes commandstats
+	IsEmpty     bool // it has no keys
+
+	HasReplicas      bool // a replica is connected to it
+	HasLinkedReplica bool // such a replica has also finished syncing
 
 	History  string // identifies a primary's writes; its replicas report the same value once they have synced
 	Parent   string // the History from which this one branched
@@ -77,8 +83,12 @@ func parseEvidence(body []byte) Evidence {
 	isPositive := func(name string) bool { return info[name] != "" && info[name] != "0" }
 	e.Process = info["run_id"]
 	e.Claims = info["role"] == "master"
-	e.WasReplica = isPositive("total_net_repl_input_bytes") || hasRun(info["cmdstat_replicaof"]) || hasRun(info["cmdstat_slaveof"])
+	e.HasReceived = isPositive("total_net_repl_input_bytes")
+	e.RoleChanges = countRuns(info["cmdstat_replicaof"]) + countRuns(info["cmdstat_slaveof"])
+	e.WasReplica = e.HasReceived || e.RoleChanges > 0
+	e.IsEmpty = redisNoKeys.Match(body)
 	e.HasReplicas = isPositive("connected_slaves")
+	e.HasLinkedReplica = e.HasReplicas && bytes.Contains(body, []byte(",state=online,"))
 	e.History, e.Parent = info["master_replid"], info["master_replid2"]
 	if !e.Claims {
 		e.Upstream = net.JoinHostPort(info["master_host"], info["master_port"])
@@ -87,14 +97,17 @@ func parseEvidence(body []byte) Evidence {
 	return e
 }
 
-// hasRun reports whether a command's line in INFO commandstats shows a call that succeeded.
-func hasRun(stats string) bool {
+// redisNoKeys matches a keyspace section that lists no database.
+var redisNoKeys = regexp.MustCompile(`# Keyspace\r\n\r\n`)
+
+// countRuns returns how many successful calls a command's line in INFO commandstats shows.
+func countRuns(stats string) int {
 	counts := make(map[string]int)
 	for field := range strings.SplitSeq(stats, ",") {
 		name, value, _ := strings.Cut(field, "=")
 		counts[name], _ = strconv.Atoi(value)
 	}
-	return counts["calls"] > counts["failed_calls"]
+	return counts["calls"] - counts["failed_calls"]
 }
 
 // redisBusy matches the errors that every client gets, unlike those that blame the check's settings.

@@ -18,7 +18,15 @@ func TestEvidenceInRedisReply(t *testing.T) {
 	}{
 		"promoted primary": {
 			"run_id:p1|total_net_repl_input_bytes:207|role:master|connected_slaves:1|master_replid:h2|master_replid2:h1",
-			evidence{Process: "p1", Claims: true, WasReplica: true, HasReplicas: true, History: "h2", Parent: "h1"},
+			evidence{Process: "p1", Claims: true, WasReplica: true, HasReceived: true, HasReplicas: true, History: "h2", Parent: "h1"},
+		},
+		"primary with keys and a linked replica": {
+			"run_id:p1|role:master|connected_slaves:1|slave0:ip=::1,port=6379,state=online,offset=1|# Keyspace|db0:keys=1|",
+			evidence{Process: "p1", Claims: true, HasReplicas: true, HasLinkedReplica: true},
+		},
+		"empty primary whose replica is syncing": {
+			"run_id:p1|role:master|connected_slaves:1|slave0:ip=::1,port=6379,state=wait_bgsave,offset=0|# Keyspace|",
+			evidence{Process: "p1", Claims: true, HasReplicas: true, IsEmpty: true},
 		},
 		"new primary": {
 			"run_id:p1|total_net_repl_input_bytes:0|role:master|connected_slaves:0|min_slaves_good_slaves:0",
@@ -26,11 +34,11 @@ func TestEvidenceInRedisReply(t *testing.T) {
 		},
 		"new primary that Sentinel has chosen": {
 			"run_id:p1|total_net_repl_input_bytes:0|role:master|cmdstat_slaveof:calls=1,usec=9,rejected_calls=0,failed_calls=0",
-			evidence{Process: "p1", Claims: true, WasReplica: true},
+			evidence{Process: "p1", Claims: true, WasReplica: true, RoleChanges: 1},
 		},
 		"promoted primary on Redis 6.0": {
 			"run_id:p1|role:master|cmdstat_replicaof:calls=2,usec=9,usec_per_call=4.50",
-			evidence{Process: "p1", Claims: true, WasReplica: true},
+			evidence{Process: "p1", Claims: true, WasReplica: true, RoleChanges: 2},
 		},
 		"REPLICAOF was refused": {
 			"run_id:p1|role:master|cmdstat_slaveof:calls=0,usec=0,rejected_calls=1,failed_calls=0",

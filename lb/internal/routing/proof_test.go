@@ -18,6 +18,7 @@ type fakeRedis struct {
 	healthcheck.Evidence
 	condition string // "" if it answers, or else dead, frozen or busy
 	upstream  string // name of its primary, if it is a replica
+	locked    bool   // it has the wrong password for its primary
 }
 
 // A redisWorld is a group of servers behind a balancer. At first, a is the primary of b and c, and the
@@ -28,9 +29,13 @@ type fakeRedis struct {
 //	b:restart     b restarts as an empty primary, between two checks
 //	b:reload      b restarts as a primary with its data
 //	b:restart-a   b restarts as a replica of a
+//	b:locked-a    so does b, with the wrong password; with b:stale-a, it also has an old snapshot
+//	b:follow-lb   REPLICAOF the balancer's address; likewise, b:restart-lb
+//	d:alias-a     d is another address of a; d:blocked drops its packets, and d:open undoes that
 //	b:dead        b is killed; likewise, b:frozen and b:busy. b:wake ends those two
 //	b:resetstat   CONFIG RESETSTAT
 //	stop, start   the balancer stops or starts
+//	check         nothing happens, but every server is checked
 //	+1s           time passes
 //
 // Every server is checked after each event. Events that are joined by commas happen between two checks.
@@ -39,6 +44,10 @@ type redisWorld struct {
 	order   string // of the checks
 	nat     bool   // replicas know their primary by an address that the balancer doesn't
 	ids     int
+
+	aliases        map[string]string
+	blocked        map[string]bool // addresses
+	behindBalancer string          // the server that the balancer's address leads to, if any
 }
 
 func (w *redisWorld) newID() string {
@@ -50,20 +59,38 @@ func (w *redisWorld) apply(event string) {
 	name, verb, _ := strings.Cut(event, ":")
 	verb, upstream, _ := strings.Cut(verb, "-")
 	s := w.servers[name]
+	start := func(e healthcheck.Evidence) *fakeRedis {
+		e.Process, e.History = w.newID(), cmp.Or(e.History, w.newID())
+		w.servers[name] = &fakeRedis{Evidence: e, upstream: upstream}
+		if w.behindBalancer == name {
+			w.behindBalancer = ""
+		}
+		return w.servers[name]
+	}
+
 	switch verb {
 	case "promote":
-		s.WasReplica = true // the statistics of commands show it, even if s was a primary already
+		s.RoleChanges++ // even if s was a primary already
 		if s.upstream != "" {
 			s.upstream, s.Parent, s.History = "", s.History, w.newID()
 		}
 	case "follow":
+		s.RoleChanges++
 		s.upstream = upstream
 	case "restart":
-		w.servers[name] = &fakeRedis{Evidence: healthcheck.Evidence{Process: w.newID(), History: w.newID()}, upstream: upstream}
+		start(healthcheck.Evidence{IsEmpty: true})
 	case "reload":
-		w.servers[name] = &fakeRedis{Evidence: healthcheck.Evidence{Process: w.newID(), History: w.newID(), Parent: s.History}}
+		start(healthcheck.Evidence{Parent: s.History})
+	case "locked":
+		start(healthcheck.Evidence{IsEmpty: true}).locked = true
+	case "stale":
+		start(healthcheck.Evidence{History: s.History}).locked = true
+	case "alias":
+		w.aliases[name] = upstream
+	case "blocked", "open":
+		w.blocked[name] = verb == "blocked"
 	case "resetstat":
-		s.WasReplica = false
+		s.RoleChanges, s.HasReceived = 0, false
 	case "wake":
 		s.condition = ""
 	case "dead", "frozen", "busy":
@@ -71,22 +98,38 @@ func (w *redisWorld) apply(event string) {
 	default:
 		panic("unknown event " + event)
 	}
+	w.replicate()
+}
 
+func (w *redisWorld) replicate() {
 	for _, s := range w.servers {
-		if w.isLinked(s) {
-			s.WasReplica, s.History = true, w.servers[s.upstream].History
+		if primary := w.linkOf(s); primary != nil {
+			s.HasReceived, s.IsEmpty, s.History = true, false, primary.History
 		}
 	}
 }
 
-func (w *redisWorld) isLinked(s *fakeRedis) bool {
+// linkOf returns the server that s is linked to, or nil.
+func (w *redisWorld) linkOf(s *fakeRedis) *fakeRedis {
+	primary := w.servers[s.upstream]
+	if s.upstream == "lb" {
+		primary = w.servers[w.behindBalancer]
+	}
+
 	isRunning := func(s *fakeRedis) bool { return s.condition == "" || s.condition == "busy" }
-	return s.upstream != "" && isRunning(s) && isRunning(w.servers[s.upstream])
+	if primary == nil || s.locked || !isRunning(s) || !isRunning(primary) {
+		return nil
+	}
+	return primary
 }
 
 // check returns what the guide's recipe sees.
 func (w *redisWorld) check(name string) healthcheck.Observation {
-	s := w.servers[name]
+	if w.blocked[name] {
+		return parseResult(name, "silent")
+	}
+
+	s := w.servers[cmp.Or(w.aliases[name], name)]
 	switch s.condition {
 	case "dead":
 		return parseResult(name, "refused")
@@ -99,13 +142,15 @@ func (w *redisWorld) check(name string) healthcheck.Observation {
 	}
 
 	e := s.Evidence
-	e.Claims, e.Linked, e.Upstream = s.upstream == "", w.isLinked(s), s.upstream
+	e.Claims, e.Linked, e.Upstream = s.upstream == "", w.linkOf(s) != nil, s.upstream
+	e.WasReplica = e.HasReceived || e.RoleChanges > 0
 	if w.nat && !e.Claims {
 		e.Upstream += ".internal"
 	}
 	for _, other := range w.servers {
-		e.HasReplicas = e.HasReplicas || (other.upstream == name && w.isLinked(other))
+		e.HasReplicas = e.HasReplicas || w.linkOf(other) == s
 	}
+	e.HasLinkedReplica = e.HasReplicas
 
 	o := parseResult(name, "neither")
 	if e.Claims {
@@ -117,19 +162,24 @@ func (w *redisWorld) check(name string) healthcheck.Observation {
 	return o
 }
 
-// play runs a history. It calls inspect for each step of the form "=WANT".
-func (w *redisWorld) play(t *testing.T, history string, inspect func(s *script, want string)) {
-	t.Helper()
-	w.servers = make(map[string]*fakeRedis)
+func (w *redisWorld) setUp() {
+	w.servers, w.aliases, w.blocked = make(map[string]*fakeRedis), make(map[string]string), make(map[string]bool)
 	for _, event := range []string{"a:restart", "b:restart-a", "c:restart-a"} {
 		w.apply(event)
 	}
+}
+
+// play runs a history. It calls inspect for each step of the form "=WANT".
+func (w *redisWorld) play(t *testing.T, history string, inspect func(s *script, want string)) {
+	t.Helper()
+	w.setUp()
 
 	for life := range strings.SplitSeq(history, "stop") {
 		down, up, wasStopped := strings.Cut(life+" ", " start ")
 		if !wasStopped {
 			down, up = "", life
 		}
+		w.behindBalancer = ""
 		for event := range strings.FieldsSeq(down) {
 			w.apply(event)
 		}
@@ -149,6 +199,8 @@ func (w *redisWorld) step(s *script, step string, inspect func(s *script, want s
 		inspect(s, step[1:])
 	case step[0] == '+', strings.HasPrefix(step, "reload="):
 		s.do(step)
+	case step == "check":
+		w.checkAll(s)
 	default:
 		for event := range strings.SplitSeq(step, ",") {
 			w.apply(event)
@@ -164,6 +216,10 @@ func (w *redisWorld) checkAll(s *script) {
 				s.observe(be, nil, w.check(name))
 			}
 		}
+
+		writer := s.View().Writer().Name()
+		w.behindBalancer = cmp.Or(w.aliases[writer], writer)
+		w.replicate()
 	}
 	synctest.Wait()
 }
@@ -171,7 +227,7 @@ func (w *redisWorld) checkAll(s *script) {
 // playRedis runs a history with every order of checks, with and without NAT.
 func playRedis(t *testing.T, history string, inspect func(s *script, want string) (got string)) {
 	t.Helper()
-	for _, order := range []string{"abc", "acb", "bac", "bca", "cab", "cba"} {
+	for _, order := range []string{"abcd", "dacb", "bacd", "bcda", "cadb", "dcba"} {
 		for _, nat := range []bool{false, true} {
 			w, nth := redisWorld{order: order, nat: nat}, 0
 			w.play(t, history, func(s *script, want string) {
@@ -232,6 +288,36 @@ func TestRedisPrimaryWithBestProofIsServed(t *testing.T) {
 		"it does so while the primary stalls":  "c:dead b:restart a:frozen =doubt +1m =doubt b:promote =b a:wake =b",
 		"it has given up on that server":       "b:restart b:frozen a:dead c:promote b:wake,b:promote =c",
 
+		"a replica that never synced is reset": "c:locked-a c:promote =a a:frozen =doubt a:wake =a stop start =a",
+		"it has an old snapshot":               "c:stale-a c:promote =a stop start =doubt",
+		"the balancer misses its reset":        "c:stale-a,c:promote =a",
+		"it has restarted as a primary":        "c:restart c:promote =a",
+		"the primary fails later":              "c:locked-a c:promote b:dead =a a:dead =doubt c:promote =c",
+		"the other replica takes over":         "c:locked-a c:promote a:dead =doubt b:promote =b",
+		"the replicas move to it":              "c:locked-a c:promote =a b:follow-c =c",
+		"the primary has just died":            "c:locked-a a:dead,c:promote =c",
+		"it has just frozen":                   "c:locked-a a:frozen,c:promote =c a:wake =c",
+		"it has no linked replica":             "b:dead c:locked-a c:promote =c",
+		"it has restarted":                     "c:stale-a a:restart =a c:promote =c",
+		"a promoted primary is shielded too":   failover + "a:locked-b a:promote =b",
+		"a former primary has yet to sync":     "b:promote c:follow-b a:follow-x a:promote =a",
+
+		"a former primary is promoted again": "c:dead a:frozen b:promote b:dead a:wake =doubt a:promote =a",
+		"its successor is frozen":            "c:dead a:frozen b:promote b:frozen a:wake =doubt a:promote =a b:wake =a",
+		"its successor has restarted":        "c:dead a:frozen b:promote b:restart a:wake a:promote =a",
+		"its successor dies at that moment":  "c:dead b:promote b:dead,a:promote =a",
+		"it is promoted as it wakes":         "c:dead a:frozen b:promote b:dead a:wake,a:promote =a",
+		"that may be an old command":         "c:dead a:frozen b:promote b:frozen a:wake,a:promote =doubt b:wake =b",
+		"its successor is answering":         "c:dead b:promote a:promote =b b:frozen =doubt",
+		"they take turns":                    "c:dead b:promote b:frozen a:promote =a a:frozen b:wake b:promote =b",
+
+		"replicas follow the balancer":       "b:follow-lb c:follow-lb a:restart =a a:dead a:reload =a",
+		"one of them is down":                "b:follow-lb c:dead a:restart =a",
+		"one of them restarts as a primary":  "b:follow-lb c:restart a:restart =a",
+		"the new primary restarts":           "b:follow-lb c:follow-lb a:dead b:promote =b b:reload =b",
+		"everything starts at once":          "stop a:restart b:restart-lb c:restart-lb start =a",
+		"the primary may be the dead server": "stop a:dead b:restart c:restart-lb start =doubt b:promote =b",
+
 		"a busy primary":             "a:busy =a +1m =a a:wake =a",
 		"a busy primary has a rival": "b:restart a:busy =doubt a:wake =a",
 		"a busy primary is replaced": "a:busy b:promote =b",
@@ -247,6 +333,31 @@ func TestRedisPrimaryWithBestProofIsServed(t *testing.T) {
 					return "doubt"
 				}
 				return "wait"
+			})
+		})
+	}
+}
+
+// Either address may get the clients, so "=a" stands for both.
+func TestRedisProcessWithTwoAddressesIsOneClaimant(t *testing.T) {
+	t.Parallel()
+	const both = "d:alias-a reload=abcd check "
+	for name, history := range map[string]string{
+		"the balancer starts":         "d:alias-a stop a:frozen start reload=abcd a:wake =a",
+		"it restarts":                 both + "a:restart =a a:dead a:reload =a",
+		"it restarts alone":           "stop b:dead c:dead start " + both + "a:restart =a a:dead a:reload =a",
+		"it stalls":                   both + "b:restart a:frozen =doubt a:wake =a",
+		"one address fails":           both + "a:blocked =a a:open d:blocked =a",
+		"one address is removed":      both + "b:restart c:dead reload=bcd =a",
+		"it is replaced and promoted": both + "b:promote =b a:follow-b c:follow-b a:promote =a",
+		"it is outdated at both":      both + "c:dead b:promote b:dead a:blocked =doubt a:promote =a",
+	} {
+		t.Run(name, func(t *testing.T) {
+			playRedis(t, history, func(s *script, _ string) string {
+				if s.View().Doubt != "" {
+					return "doubt"
+				}
+				return strings.ReplaceAll(s.View().Writer().Name(), "d", "a")
 			})
 		})
 	}

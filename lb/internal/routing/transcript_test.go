@@ -13,6 +13,7 @@ import (
 
 // Each paragraph of a transcript is a [script]: comments, a line of settings, and then lines of events with
 // the routing that results. To add one, write the events, run the test with -update and review the rest.
+// With the settings "redis", the events are those of a [redisWorld].
 func TestTranscripts(t *testing.T) {
 	t.Parallel()
 	paths, _ := filepath.Glob("testdata/*.golden")
@@ -45,10 +46,17 @@ func transcribe(t *testing.T, paragraph string) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%ssettings: %s\n", comments, settings)
 	runScript(t, scriptConfig(t, settings), zap.NewNop(), func(s *script) {
+		do := s.do
+		if settings == "redis" {
+			w := redisWorld{order: "abcd"}
+			w.setUp()
+			do = func(event string) { w.step(s, event, nil) }
+		}
+
 		for line := range strings.Lines(lines) {
 			events, _, _ := strings.Cut(line, "->")
 			for event := range strings.FieldsSeq(events) {
-				s.do(event)
+				do(event)
 			}
 			fmt.Fprintf(&out, "%-52s -> %s\n", strings.TrimSpace(events), s.describe())
 		}

@@ -29,8 +29,8 @@ func (a *Arbiter) Update(r arbiter.Roster) {
 
 // Observe implements arbiter.Arbiter.
 func (a *Arbiter) Observe(be arbiter.Backend, o healthcheck.Observation, now time.Time) bool {
-	a.group.observe(be, o, now) // even a repeated answer can show that a replica has missed no promotion
-	return a.Arbiter.Observe(be, o, now)
+	changed := a.group.observe(be, o, now) // even a repeated answer can show that a replica has missed no promotion
+	return a.Arbiter.Observe(be, o, now) || changed
 }
 
 // Decide implements arbiter.Arbiter.

@@ -13,7 +13,7 @@ import (
 // Every Redis server starts as a primary unless it is told otherwise, so its claim proves nothing, and the
 // order of claims proves little. If the checks supply evidence, the best proof wins instead:
 //
-//  1. A process that we see being promoted is served at once; see group.observe.
+//  1. A process that we see being promoted is served at once, with the exceptions in promotion.go.
 //  2. A served process that has had proof stays, and clients wait while it is silent; see choose.
 //  3. Otherwise, a claimant gets a point for having been promoted, and one if a replica follows it. The
 //     highest score wins, unless something speaks against it; see doubt.
@@ -48,12 +48,14 @@ func (g *group) decide(old *arbiter.Decision, now time.Time) *arbiter.Decision {
 	for i, be := range g.Backends {
 		nodes[i] = be.Node(be.Observation().Report)
 		n := &nodes[i]
-		followed := g.servers.Of(n.Backend).primary
+		followed, sameAs := g.servers.Of(be).primary, g.servers.Of(be).sameAs
 		switch {
 		case n.Backend == winner:
 			if g.canLead(*n) {
 				leader = i
 			}
+		case sameAs != nil:
+			markAlias(n, sameAs)
 		case n.Primary:
 			n.Deposed = "it claims to be the primary, but " + objection
 			doubt = cmp.Or(doubt, explainWait(n, objection))
@@ -74,6 +76,13 @@ func (g *group) decide(old *arbiter.Decision, now time.Time) *arbiter.Decision {
 	}
 	g.findTrouble(d, keep)
 	return d
+}
+
+// markAlias takes n out of rotation, because speaker is another address of the same process.
+func markAlias(n *arbiter.Node, speaker arbiter.Backend) {
+	if n.Up {
+		n.Primary, n.Ready, n.Reason = false, false, "it is another address of "+speaker.Name()
+	}
 }
 
 // canLead reports whether the winner n gets new clients. A busy one does, so that they see its error and can
@@ -107,6 +116,7 @@ func (g *group) explainLoss(winner arbiter.Backend) string {
 // choose returns the backend with the best proof, which may be busy or silent. If there is none, it returns
 // the objection to the claimants.
 func (g *group) choose(d *arbiter.Decision, now time.Time) (winner arbiter.Backend, objection string) {
+	g.reviewPromotions()
 	g.lapseClaims(d, now)
 	claimants := slices.DeleteFunc(slices.Clone(g.Backends), func(be arbiter.Backend) bool { return !g.mayClaim(d, be, now) })
 
@@ -182,7 +192,7 @@ func (g *group) mayClaim(d *arbiter.Decision, be arbiter.Backend, now time.Time)
 	if !s.known {
 		return s.busy || !d.Reached(s.listedAt.Add(lapseTime), now)
 	}
-	return s.Claims && (s.current || !s.outdated)
+	return s.Claims && (s.current || !s.isDiscounted())
 }
 
 // findBest returns the claimants with the highest score.
@@ -209,14 +219,14 @@ func (g *group) findBest(claimants []arbiter.Backend) (best []arbiter.Backend, t
 // isPromoted reports whether be's process has been promoted, and nothing shows a later promotion.
 func (g *group) isPromoted(be arbiter.Backend) bool {
 	s := g.servers.Of(be)
-	return s.WasReplica && !s.outdated && !g.hasSuccessor(be)
+	return s.WasReplica && !s.isDiscounted() && !g.hasSuccessor(be)
 }
 
 // hasSuccessor reports whether one of be's replicas has been promoted and claims the lead.
 func (g *group) hasSuccessor(be arbiter.Backend) bool {
 	history := g.servers.Of(be).History
 	return history != "" && g.find(func(_ arbiter.Backend, s *server) bool {
-		return s.Claims && s.WasReplica && !s.outdated && s.Parent == history
+		return s.Claims && s.WasReplica && !s.isDiscounted() && s.Parent == history
 	}) != nil
 }
 

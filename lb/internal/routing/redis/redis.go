@@ -2,6 +2,7 @@ package redis
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
@@ -9,7 +10,7 @@ import (
 )
 
 // group is what an Arbiter knows about the processes behind Redis or Valkey backends. This file
-// keeps that up to date, and proof.go chooses the primary.
+// keeps that up to date, promotion.go judges promotions, and proof.go chooses the primary.
 type group struct {
 	arbiter.Roster
 	servers arbiter.PerBackend[server]
@@ -27,6 +28,13 @@ type server struct {
 	busy        bool      // its latest check got an error that clients would get too
 	silentSince time.Time // when it stopped giving either kind of answer; zero while it does
 
+	// sameAs is set if this backend is a further address of another one's process. It then has no Evidence.
+	sameAs arbiter.Backend
+
+	// synced is set if we have seen this process linked to a primary, or have served it.
+	synced    bool
+	promotion promotionState
+
 	// outdated is set if another server has been promoted since this process last answered as a replica, or
 	// if its claim has lapsed.
 	outdated bool
@@ -39,15 +47,30 @@ type server struct {
 
 func (s *server) isReplica() bool { return s.current && !s.Claims }
 
+// isDiscounted reports whether the server's past promotion, if it has had one, proves nothing.
+func (s *server) isDiscounted() bool { return s.outdated || s.promotion != noPromotion }
+
 // A servedProcess is the current or most recent leader.
 type servedProcess struct {
-	backend arbiter.Backend
-	process string
-	proven  bool // it has had proof, unlike a lone server
+	backend   arbiter.Backend
+	process   string
+	proven    bool // it has had proof, unlike a lone server
+	restarted bool // it took over without having synced, so it may have lost data that others have
 }
 
-// observe is like Arbiter.Observe.
-func (g *group) observe(be arbiter.Backend, o healthcheck.Observation, now time.Time) {
+// observe is like Arbiter.Observe, but reports only the changes that a repeated answer can cause.
+func (g *group) observe(be arbiter.Backend, o healthcheck.Observation, now time.Time) bool {
+	s, servedBefore, sameAsBefore := g.servers.Of(be), g.served, g.servers.Of(be).sameAs
+	wasCurrent := s.current
+	if !g.mergeAddresses(be, o.Evidence.Process) {
+		g.record(be, o, now)
+		g.settlePromotions(be)
+	}
+	return g.served != servedBefore || s.sameAs != sameAsBefore || s.current != wasCurrent
+}
+
+// record updates be's state with the result of a check.
+func (g *group) record(be arbiter.Backend, o healthcheck.Observation, now time.Time) {
 	s, e := g.servers.Of(be), o.Evidence
 	last := *s
 	s.current, s.busy = e.Process != "", e.Busy
@@ -67,21 +90,20 @@ func (g *group) observe(be arbiter.Backend, o healthcheck.Observation, now time.
 		return
 	}
 
-	// What a process does right after a stall may be a command that its sender has given up on.
 	same := e.Process == last.Process
 	witnessed := same && last.current && !last.outdated
 
 	s.Evidence = e
 	s.WasReplica = e.WasReplica || !e.Claims || (same && last.WasReplica) // the counter can be reset, or missing
+	s.synced = e.Linked || (same && last.synced)
 	s.outdated = same && last.outdated && e.Claims
 	s.repointed = same && !e.Claims && (last.repointed || (witnessed && e.Upstream != last.Upstream))
 
-	// Sentinel also promotes a replica that has restarted as a primary, which changes only its statistics.
-	if witnessed && e.Claims && (!last.Claims || (e.WasReplica && !last.WasReplica)) {
-		for _, other := range g.servers {
-			other.outdated = true
-		}
-		g.serve(be, true)
+	switch {
+	case !same || !e.Claims:
+		s.promotion = noPromotion
+	case g.showsPromotion(&last, e):
+		s.promotion = pending
 	}
 }
 
@@ -89,13 +111,13 @@ func (g *group) observe(be arbiter.Backend, o healthcheck.Observation, now time.
 func (g *group) serve(be arbiter.Backend, proven bool) {
 	s := g.servers.Of(be)
 	if !g.isServed(be) {
-		g.served = servedProcess{backend: be, process: s.Process}
+		g.served = servedProcess{backend: be, process: s.Process, restarted: g.served.backend != nil && !s.synced && !s.HasReceived}
 		for _, other := range g.servers {
 			other.repointed = false
 		}
 	}
 	g.served.proven = g.served.proven || proven
-	s.outdated = false
+	s.outdated, s.promotion, s.synced = false, noPromotion, true
 }
 
 // isServed reports whether be still has the process that leads, or led last.
@@ -106,6 +128,7 @@ func (g *group) isServed(be arbiter.Backend) bool {
 // refresh prepares for a decision, and reports whether there is evidence to base it on. There is none if the
 // patterns select a primary that doesn't call itself one.
 func (g *group) refresh(now time.Time) bool {
+	g.handOverRemoved()
 	g.servers.Keep(g.Backends)
 	if g.servers[g.served.backend] == nil {
 		g.served = servedProcess{}
@@ -118,7 +141,7 @@ func (g *group) refresh(now time.Time) bool {
 			s.listedAt = now
 		}
 		hasEvidence = hasEvidence || s.Process != "" || (s.busy && !s.known)
-		overruled = overruled || (be.Observation().Report.Primary && !s.Claims)
+		overruled = overruled || (be.Observation().Report.Primary && !s.Claims && s.sameAs == nil)
 	}
 	if !hasEvidence || overruled {
 		return false
@@ -131,6 +154,7 @@ func (g *group) refresh(now time.Time) bool {
 // findPrimaries works out whom each replica follows. Addresses can differ behind NAT, and a replica keeps its
 // old history until it has connected, so each is the other's fallback.
 func (g *group) findPrimaries() {
+	presumed := g.presumedPrimary()
 	for _, s := range g.servers {
 		s.primary = nil
 		if !s.isReplica() {
@@ -140,6 +164,9 @@ func (g *group) findPrimaries() {
 		byAddress := g.find(func(be arbiter.Backend, _ *server) bool {
 			return s.Upstream == arbiter.HostPort(be.Address().HTTP) || s.Upstream == be.DialAddr()
 		})
+		if byAddress != nil {
+			byAddress = cmp.Or(g.servers.Of(byAddress).sameAs, byAddress)
+		}
 		byHistory := g.find(func(_ arbiter.Backend, other *server) bool {
 			return other.Claims && s.History != "" && s.History == other.History
 		})
@@ -148,9 +175,27 @@ func (g *group) findPrimaries() {
 			busy := g.find(func(_ arbiter.Backend, other *server) bool { return other.busy && !other.known })
 			s.primary = cmp.Or(byHistory, byAddress, busy)
 		} else {
-			s.primary = cmp.Or(byAddress, byHistory)
+			s.primary = cmp.Or(byAddress, byHistory, presumed)
 		}
 	}
+}
+
+// presumedPrimary returns the backend that a replica is taken to follow if it is waiting for an address that we
+// don't know, or nil. That address may be the balancer's, and the replica cannot connect until we serve someone.
+func (g *group) presumedPrimary() arbiter.Backend {
+	if g.served.backend != nil {
+		return g.served.backend
+	}
+
+	// Any backend but a replica could be behind that address, even one that is down.
+	candidates := slices.DeleteFunc(slices.Clone(g.Backends), func(be arbiter.Backend) bool {
+		s := g.servers.Of(be)
+		return s.isReplica() || s.sameAs != nil
+	})
+	if len(candidates) != 1 {
+		return nil
+	}
+	return candidates[0]
 }
 
 // find returns the first backend that satisfies match, or nil.
@@ -172,7 +217,7 @@ const frozenTime = 10 * time.Second
 func (g *group) findTrouble(d *arbiter.Decision, keep arbiter.Backend) {
 	d.SetTroubleOfRemoved(arbiter.Trouble{NotPrimary: true})
 	for _, n := range d.Nodes {
-		if n.Backend == keep {
+		if keep != nil && cmp.Or(g.servers.Of(n.Backend).sameAs, n.Backend) == keep {
 			continue
 		}
 
