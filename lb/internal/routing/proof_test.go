@@ -16,7 +16,7 @@ import (
 // A fakeRedis is a server that keeps the facts in INFO the way Redis does.
 type fakeRedis struct {
 	healthcheck.Evidence
-	condition string // "" if it answers, or else dead, frozen or busy
+	condition string // "" if it answers, or else dead, vanished, frozen or busy
 	upstream  string // name of its primary, if it is a replica
 	locked    bool   // it has the wrong password for its primary
 }
@@ -33,6 +33,7 @@ type fakeRedis struct {
 //	b:follow-lb   REPLICAOF the balancer's address; likewise, b:restart-lb
 //	d:alias-a     d is another address of a; d:blocked drops its packets, and d:open undoes that
 //	b:dead        b is killed; likewise, b:frozen and b:busy. b:wake ends those two
+//	b:vanished    b's host dies, and its primary still lists it
 //	b:resetstat   CONFIG RESETSTAT
 //	stop, start   the balancer stops or starts
 //	check         nothing happens, but every server is checked
@@ -93,7 +94,7 @@ func (w *redisWorld) apply(event string) {
 		s.RoleChanges, s.HasReceived = 0, false
 	case "wake":
 		s.condition = ""
-	case "dead", "frozen", "busy":
+	case "dead", "vanished", "frozen", "busy":
 		s.condition = verb
 	default:
 		panic("unknown event " + event)
@@ -133,7 +134,7 @@ func (w *redisWorld) check(name string) healthcheck.Observation {
 	switch s.condition {
 	case "dead":
 		return parseResult(name, "refused")
-	case "frozen":
+	case "frozen", "vanished":
 		return parseResult(name, "silent")
 	case "busy":
 		o := healthcheck.Failure(errors.New("the server answered -BUSY"))
@@ -148,7 +149,7 @@ func (w *redisWorld) check(name string) healthcheck.Observation {
 		e.Upstream += ".internal"
 	}
 	for _, other := range w.servers {
-		e.HasReplicas = e.HasReplicas || w.linkOf(other) == s
+		e.HasReplicas = e.HasReplicas || w.linkOf(other) == s || (other.condition == "vanished" && other.upstream == name)
 	}
 	e.HasLinkedReplica = e.HasReplicas
 

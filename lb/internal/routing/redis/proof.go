@@ -230,10 +230,12 @@ func (g *group) hasSuccessor(be arbiter.Backend) bool {
 	}) != nil
 }
 
-// isFollowed reports whether be has a replica, which need not be a backend.
+// isFollowed reports whether be has a replica, which need not be a backend. An outdated server's word for that
+// doesn't count, because it still lists the replicas that left or died while it was stalled.
 func (g *group) isFollowed(be arbiter.Backend) bool {
 	s := g.servers.Of(be)
-	return (s.current && s.HasReplicas) || g.find(func(_ arbiter.Backend, s *server) bool { return s.primary == be }) != nil
+	reportsReplica := s.current && s.HasReplicas && !s.outdated
+	return reportsReplica || g.find(func(_ arbiter.Backend, s *server) bool { return s.primary == be }) != nil
 }
 
 // explainTie returns the objection when several backends have the highest score.
