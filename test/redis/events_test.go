@@ -2,7 +2,9 @@ package redis_test
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -64,7 +66,7 @@ func randomEvent(r *rand.Rand) event {
 }
 
 func (e event) String() string {
-	if e.kind == switchover || e.kind == balancerRestart {
+	if e.kind == switchover || e.kind == balancerRestart || scenarios[e.kind] != nil {
 		return string(e.kind)
 	}
 
@@ -85,10 +87,17 @@ type episode struct {
 	gap      time.Duration // before the second event
 }
 
-// randomEpisodes returns episodes that have n events in all.
+// randomEpisodes returns episodes that have n events in all. Odd seeds mix in scenarios.
 func randomEpisodes(seed uint64, n int) (episodes []episode) {
 	r := rand.New(rand.NewPCG(seed, 0))
+	mix := rand.New(rand.NewPCG(seed, 1))
 	for n > 0 {
+		if seed%2 == 1 && mix.IntN(2) == 0 {
+			episodes = append(episodes, episode{events: []event{{kind: pick(mix, slices.Sorted(maps.Keys(scenarios))...)}}})
+			n--
+			continue
+		}
+
 		ep := episode{events: []event{randomEvent(r)}, gap: time.Duration(r.IntN(600)) * time.Millisecond}
 		if next := randomEvent(r); n > 1 && isDecidable(ep.events[0], next) {
 			ep.events = append(ep.events, next)
@@ -144,9 +153,7 @@ func (h *history) begin(e event, servers []*harness.Process) (end func()) {
 		h.stop(e, servers)
 		return func() {
 			<-timer
-			h.note("%s starts", server.Name)
-			server.Start()
-			harness.WaitForPort(h.t, server.Name, server.HTTP)
+			h.start(server)
 		}
 	case stall:
 		server.Signal(syscall.SIGSTOP)
@@ -160,11 +167,24 @@ func (h *history) begin(e event, servers []*harness.Process) (end func()) {
 	case switchover:
 		h.switchOver(e)
 	case balancerRestart:
-		h.balancer.Kill()
-		h.balancer.Start()
-		harness.WaitForPort(h.t, h.balancer.Name, h.balancer.HTTP)
+		h.restartBalancer()
+	default:
+		scenarios[e.kind](h, servers)
 	}
 	return func() {}
+}
+
+func (h *history) start(p *harness.Process) {
+	h.t.Helper()
+	h.note("%s starts", p.Name)
+	p.Start()
+	harness.WaitForPort(h.t, p.Name, p.HTTP)
+}
+
+func (h *history) restartBalancer() {
+	h.t.Helper()
+	h.balancer.Kill()
+	h.start(h.balancer)
 }
 
 // stop kills e's server, and prepares its next start.
@@ -193,10 +213,8 @@ func (h *history) restartBetweenChecks(e event, servers []*harness.Process) {
 	h.balancer.Signal(syscall.SIGSTOP)
 	defer h.balancer.Signal(syscall.SIGCONT)
 
-	server := servers[e.target]
 	h.stop(e, servers)
-	server.Start()
-	harness.WaitForPort(h.t, server.Name, server.HTTP)
+	h.start(servers[e.target])
 }
 
 // switchOver asks for a failover. Sentinel may decline, if one is under way or no replica is fit.

@@ -20,6 +20,7 @@ const (
 	Group = "main"
 
 	configFile = "redis.conf" // in a process's Dir
+	secondHost = "127.0.1.1"  // on which the servers also listen, if they can
 )
 
 // A Cluster is a primary, two replicas and their Sentinels.
@@ -79,7 +80,7 @@ func (c *Cluster) start(name, addr, config string, flags ...string) *harness.Pro
 	dir := c.t.TempDir()
 	host, port, _ := net.SplitHostPort(addr)
 	file := filepath.Join(dir, configFile)
-	if err := os.WriteFile(file, []byte(config+"bind "+host+"\nport "+port+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(config+"bind "+host+" -"+secondHost+"\nport "+port+"\n"), 0o600); err != nil {
 		c.t.Fatal(err)
 	}
 
@@ -95,17 +96,35 @@ var replicaOfRE = regexp.MustCompile(`(?m)^replicaof .*\n`)
 // At its next start, the server follows primary, or is a primary itself if that is nil.
 func (c *Cluster) SetReplicaOf(server, primary *harness.Process) {
 	c.t.Helper()
-	file := filepath.Join(server.Dir, configFile)
-	config, err := os.ReadFile(file)
+	c.editFile(filepath.Join(server.Dir, configFile), func(config string) string { return replicaOfRE.ReplaceAllString(config, "") })
+	if primary != nil {
+		c.AddSetting(server, "replicaof "+hostAndPort(primary.HTTP))
+	}
+}
+
+// AddSetting appends a line to a server's settings, for its next start.
+func (c *Cluster) AddSetting(server *harness.Process, line string) {
+	c.t.Helper()
+	c.editFile(filepath.Join(server.Dir, configFile), func(config string) string { return config + line + "\n" })
+}
+
+// AddSecondAddress makes another address of server a backend of balancer, at its next start.
+func (c *Cluster) AddSecondAddress(balancer, server *harness.Process) {
+	c.t.Helper()
+	_, port, _ := net.SplitHostPort(server.HTTP)
+	backend := `"` + net.JoinHostPort(secondHost, port) + `", `
+	c.editFile(filepath.Join(balancer.Dir, "redis.toml"), func(config string) string {
+		return strings.Replace(strings.Replace(config, backend, "", 1), "backend = [", "backend = ["+backend, 1)
+	})
+}
+
+func (c *Cluster) editFile(path string, edit func(string) string) {
+	c.t.Helper()
+	text, err := os.ReadFile(path)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-
-	config = replicaOfRE.ReplaceAll(config, nil)
-	if primary != nil {
-		config = fmt.Appendln(config, "replicaof", hostAndPort(primary.HTTP))
-	}
-	if err := os.WriteFile(file, config, 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(edit(string(text))), 0o600); err != nil {
 		c.t.Fatal(err)
 	}
 }
@@ -170,7 +189,7 @@ func (c *Cluster) StartBalancer(password string) (lb *harness.Process, replicas 
 	}
 	lb = harness.StartProcess(c.t, dir, filepath.Join(c.Programs, "dengine-lb"),
 		[]string{"--config", "redis.toml"}, "DENGINE_LB_ADMIN_LISTEN="+ports[2])
-	lb.HTTP, lb.Health = ports[0], ports[2]
+	lb.HTTP, lb.Health, lb.Dir = ports[0], ports[2], dir
 	harness.WaitForPort(c.t, lb.Name, lb.Health)
 	return lb, ports[1]
 }
