@@ -34,6 +34,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		base := f.String("base", "", "revision to compare with, such as HEAD~1")
 		seconds := f.Int("seconds", 720, fmt.Sprintf("total time, with building; at least %d rounds are measured", minRounds))
 		testUpgrade := f.Bool("upgrade", false, "upgrade a running cluster from that revision, instead of measuring")
+		withTokens := f.Bool("tokens", false, "with --upgrade, make the cluster require tokens")
 		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
@@ -46,7 +47,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		}
 
 		if *testUpgrade {
-			return func(p *harness.Program) error { return upgrade(p, *base, stdout) }, nil
+			return func(p *harness.Program) error { return upgrade(p, *base, *withTokens, stdout) }, nil
 		}
 		deadline := time.Now().Add(time.Duration(*seconds) * time.Second)
 		return func(p *harness.Program) error { return compare(p, *base, deadline, stdout) }, nil

@@ -3,11 +3,16 @@ package main
 import (
 	"fmt"
 	"io"
+	"net/http"
+	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/loadgen"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -17,26 +22,39 @@ import (
 // and killed, once by itself and once with its host. Throughout, clients read and write through both
 // an old and a new balancer, and every request must succeed. With each mix of versions, a burst of keys
 // expires, and the nodes must then have the same state.
-func upgrade(p *harness.Program, base string, stdout io.Writer) error {
+func upgrade(p *harness.Program, base string, withTokens bool, stdout io.Writer) error {
 	builds, err := buildAll(p, base)
 	if err != nil {
 		return err
 	}
 	before, after := builds[0], builds[2]
 
-	c := harness.Start(p, harness.Options{Programs: before.dir, LBArgs: []string{"--hold-timeout", "60s"}})
+	var token string
+	var tokenArgs []string
+	if withTokens {
+		file := filepath.Join(p.TempDir(), "tokens")
+		if token, err = writeTokens(file); err != nil {
+			return err
+		}
+		tokenArgs = []string{"--tokens", file}
+	}
+
+	lbArgs := append([]string{"--hold-timeout", "60s"}, tokenArgs...)
+	c := harness.Start(p, harness.Options{Programs: before.dir, NodeArgs: tokenArgs, LBArgs: lbArgs})
 	ports := harness.FreePorts(p, 2)
 	args := []string{"--listen", ports[0], "--admin-listen", ports[1]}
 	for _, n := range c.Nodes {
 		args = append(args, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", n.Name, n.HTTP, n.Health))
 	}
-	harness.StartProcess(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, "--hold-timeout", "60s"))
+	harness.StartProcess(p, p.TempDir(), filepath.Join(after.dir, "dengine-lb"), append(args, lbArgs...))
 
 	balancers := map[string]string{before.name: c.Frontend, after.name: ports[0]}
 	loads := make(map[string]*loadgen.Load)
 	for name, addr := range balancers {
 		failover.WaitForFrontend(p, addr, nil)
-		loads[name] = loadgen.Start(addr, nil, failover.LoadProfile(200, 100))
+		profile := failover.LoadProfile(200, 100)
+		profile.Token = token
+		loads[name] = loadgen.Start(addr, nil, profile)
 		p.Cleanup(loads[name].StopClients)
 	}
 
@@ -50,7 +68,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	}
 	progress("all nodes are old")
 
-	db, err := client.New(client.Config{URLs: []string{c.Frontend}, Timeout: time.Minute})
+	db, err := client.New(client.Config{URLs: []string{"http://" + c.Frontend}, Token: token, Timeout: time.Minute})
 	if err != nil {
 		return err
 	}
@@ -103,7 +121,37 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 		}
 	}
 	fmt.Fprintln(stdout, "No request failed, and each write was executed once.")
+
+	if withTokens {
+		checkTokensAreRequired(c)
+		fmt.Fprintln(stdout, "A node that lost its tokens setting does not serve.")
+	}
 	return nil
+}
+
+// writeTokens creates a tokens file and returns the clients' secret. Without it, the harness can only do
+// what it needs to wait for a balancer and to check the load's keys.
+func writeTokens(file string) (secret string, err error) {
+	line, secret, err := access.New("clients", "read:", "write:")
+	if err != nil {
+		return "", err
+	}
+	anonymous := "- - write:warm-up read:" + loadgen.KeyPrefix
+	return secret, os.WriteFile(file, []byte(line+"\n"+anonymous+"\n"), 0o600)
+}
+
+// checkTokensAreRequired restarts a node without its tokens file, and waits for it to refuse a read.
+func checkTokensAreRequired(c *harness.Cluster) {
+	n := c.Followers()[0]
+	n.Stop()
+	n.StartWith("--tokens=")
+	harness.Eventually(c.T, n.Name+" to refuse a read", func() error {
+		resp, err := c.Try(http.MethodGet, "http://"+n.HTTP+"/kv/warm-up", "")
+		if err == nil && !strings.Contains(resp.Body, healthcheck.ReasonLacksTokens) {
+			return fmt.Errorf("got %d %s", resp.Status, resp.Body)
+		}
+		return err
+	})
 }
 
 // makeLeader transfers leadership to n.

@@ -86,6 +86,26 @@ func TestResumeRefusesEmptyTokensSetting(t *testing.T) {
 	s.expect(1, startKept+` --node-cmd 'dengine-node --tokens="$UNSET"'`, "--node-arg=--tokens=tokens\n")
 }
 
+func TestProtectedClusterDoesNotResumeWithoutTokens(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ before, after string }{
+		"empty flag":   {"--node-arg=--tokens=tokens", "--node-arg=--tokens="},
+		"lost setting": {"--node-arg=--config=node.toml", "--node-arg=--config=node.toml"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSession(t)
+			s.run(0, `dengine-node token shop read: write: >tokens && echo 'tokens = "tokens"' >node.toml`)
+			offset := s.up("--data-dir data " + tt.before)
+			s.run(0, "dengine-up down && echo >node.toml")
+
+			s.expect(1, startKept+" "+tt.after, "requires tokens, but n. has no tokens file")
+			s.run(0, startKept+" "+tt.after+" --node-arg=--no-tokens")
+			s.run(0, fmt.Sprintf("DENGINE_URL=http://127.0.0.1:%d dengine-node kv put a 1", 8080+offset))
+		})
+	}
+}
+
 func TestResumeCommandWorksAfterDirectoryIsRenamed(t *testing.T) {
 	t.Parallel()
 	s := newSession(t)

@@ -2,7 +2,7 @@ openapi: 3.1.0
 
 info:
   title: dengine
-  version: 0.4.0
+  version: 0.5.0
   summary: A replicated key-value store
   description: |
     Point your client at the balancer, `dengine-lb`. It holds and retries requests while the cluster

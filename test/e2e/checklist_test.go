@@ -197,9 +197,20 @@ func testTokenChecks(h *hosts, checks []check) {
 	write.mustPass()
 
 	// The other guides' commands send no token.
-	for _, host := range []string{"n1", "n2", "n3", "lb"} {
+	nodes := []string{"n1", "n2", "n3"}
+	for _, host := range append(nodes, "lb") {
 		h.run(host, "sed -i /^tokens/d /etc/dengine/*.toml && rm /etc/dengine/tokens")
+		if host != "lb" {
+			h.run(host, "echo 'no_tokens = true' >>/etc/dengine/node.toml")
+		}
 		h.restart(host)
+	}
+	for _, host := range nodes {
+		harness.Until(h.t, host+" to stop requiring tokens", func() bool {
+			status, err := h.get(host).Command("curl -fsS localhost:10001/status").Output()
+			return err == nil && !strings.Contains(string(status), "requires_tokens")
+		})
+		h.run(host, "sed -i /^no_tokens/d /etc/dengine/node.toml")
 	}
 }
 

@@ -133,7 +133,7 @@ func TestBalancerTellsAnonymousLineFromMissingTokens(t *testing.T) {
 
 	follower := c.Followers()[0]
 	follower.Stop()
-	follower.StartWith("--tokens=")
+	follower.StartWith("--tokens=", "--no-tokens")
 	waitForBody(c, "http://"+c.LB.Health+"/status", lacksTokens)
 
 	clear(served)

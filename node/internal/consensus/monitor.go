@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,10 +22,12 @@ func (g *Group) monitor(c *components) {
 	leaseTimer := time.NewTimer(0)
 	defer leaseTimer.Stop()
 
+	announceCaughtUp := sync.OnceFunc(func() { close(g.caughtUp) })
 	var (
 		proposing     atomic.Bool   // startTerm is running; the next iteration retries if it fails
 		startedTerm   atomic.Uint64 // latest term whose first command has been applied
 		blocked       bool
+		lacksTokens   bool
 		liveness      memberLiveness
 		currentOutage outage
 	)
@@ -56,6 +59,10 @@ func (g *Group) monitor(c *components) {
 		if report.Primary || report.Following {
 			g.lineage.RecordLeaderAt(clock.Now())
 		}
+		if c.reads.Freshness.HasCaughtUp() {
+			announceCaughtUp()
+		}
+		lacksTokens = g.logLackOfTokens(lacksTokens)
 		g.logOutage(&currentOutage, report)
 		blocked = g.rejectIfBlocked(c, blocked)
 		g.logUnresponsiveMembers(c, &liveness, term, isLeader)

@@ -30,9 +30,9 @@ func (g *Group) standingChanged(c standing.Cause, reason string) {
 	}
 }
 
-// refusesWrites reports whether this node would reject every write even if it were the leader.
+// refusesWrites reports whether this node would reject every client's write even if it were the leader.
 func (g *Group) refusesWrites() bool {
-	return g.standing.Check(standing.Write) != nil || g.standing.Check(standing.Lead) != nil
+	return cmp.Or(g.standing.Check(standing.Write), g.standing.Check(standing.Lead), g.CheckTokens()) != nil
 }
 
 // rejectIfBlocked reports whether this node must not replicate. If so, it rejects all queued

@@ -37,6 +37,7 @@ var opNames = map[kv.Op]string{
 	kv.OpQuota:        "quota",
 	kv.OpTxn:          "transaction",
 	kv.OpTick:         "tick",
+	kv.OpTokens:       "tokens",
 }
 
 // describeStoredData returns everything that this version reads from an extracted archive, as text.
@@ -167,6 +168,9 @@ func describeState(m *kv.Machine) string {
 	fmt.Fprintf(out, "limits %s, quota %s\n", show(m.Limits()), show(m.Quota()))
 	fmt.Fprintln(out, "deduplication", show(m.Usage()))
 	fmt.Fprintln(out, "added names", slices.Sorted(slices.Values(m.AddedNames())))
+	if m.RequiresTokens() {
+		fmt.Fprintln(out, "requires tokens")
+	}
 	fmt.Fprint(out, describeKeys(m))
 	fmt.Fprintf(out, "hash %x\n", m.View().Hash())
 	return out.String()

@@ -64,6 +64,7 @@ func TestStoredDirectoryServesItsKeys(t *testing.T) {
 
 			c := newCluster(t, 1)
 			c.Configs[0].DataDir = filepath.Join(extractStoredData(t, version), storedRecovered)
+			c.giveTokensIfRequiredBy(stored)
 			c.startAll()
 			c.wantKeysOf(stored)
 		})
@@ -77,9 +78,16 @@ func TestStoredBinaryBackupCanBeRestored(t *testing.T) {
 			saved := must(os.ReadFile(filepath.Join(extractStoredData(t, version), storedBinary)))(t)
 
 			c := restoreCluster(t, 1, saved)
+			c.giveTokensIfRequiredBy(stateOfBackup(t, saved))
 			c.startAll()
 			c.wantKeysOf(stateOfBackup(t, saved))
 		})
+	}
+}
+
+func (c *cluster) giveTokensIfRequiredBy(state *kv.Machine) {
+	if state.RequiresTokens() {
+		c.Configs[0].Tokens, _ = clustertest.TokensFile(c.T, "- - read: write: admin")
 	}
 }
 

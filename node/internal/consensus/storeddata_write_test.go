@@ -25,8 +25,10 @@ func writeStoredData(t *testing.T, base string) {
 		t.Fatalf("%s.zip already exists, and stored data is never regenerated", base)
 	}
 
+	tokens, _ := clustertest.TokensFile(t, "- - read: write: admin")
 	c := startCluster(t, 4, threeInitialMembers, clustertest.Timeouts10s, func(cfg *engine.Config) {
 		cfg.Learner = cfg.Name == "n4"
+		cfg.Tokens = tokens
 	})
 	c.waitForMember(3, false)
 	c.makeLeader(0)
@@ -100,6 +102,7 @@ func (c *cluster) commitEveryOperation(prefix string, id byte) {
 		return kv.DedupID{Scope: kv.Scope{id, 3}, Key: []byte(name), Fingerprint: kv.Fingerprint{id, 4}}
 	}
 
+	commit(kv.Command{Op: kv.OpTokens}, kv.Command{Op: kv.OpTokens, Required: true})
 	commit(kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest},
 		kv.Command{Op: kv.OpMemberName, Key: []byte{'a', '0' + id}, Allowed: true},
 		kv.Command{Op: kv.OpMemberName, Key: []byte{'r', '0' + id}},

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/kv"
 )
 
 // A Batch packs multiple writes into shared log entries, which is much faster than using one entry
@@ -44,7 +45,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 		return nil
 	}
 
-	results, err := b.commands.Commit(ctx)
+	results, err := b.commit(ctx)
 	b.outcomes = b.outcomes[:0]
 	for i := range count {
 		o := Outcome{Err: err}
@@ -54,4 +55,18 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 		b.outcomes = append(b.outcomes, o)
 	}
 	return b.outcomes
+}
+
+// commit is like consensus.Batch.Commit, but first checks that the node may serve clients.
+func (b *Batch) commit(ctx context.Context) ([]kv.Result, error) {
+	n := b.node
+	err := n.Group.Check(consensus.Leading) // a batch never waits for a leader
+	if err == nil {
+		err = n.awaitTokenCheck(ctx)
+	}
+	if err != nil {
+		b.commands = n.Group.NewBatch()
+		return nil, consensus.NotApplied(err)
+	}
+	return b.commands.Commit(ctx)
 }

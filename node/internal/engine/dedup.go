@@ -85,6 +85,10 @@ func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 
 // commitSessionCommand commits a command that opens, renews or closes a session.
 func (n *Node) commitSessionCommand(ctx context.Context, id SessionID, cmd kv.Command) error {
+	if err := n.checkTokens(); err != nil {
+		return consensus.NotApplied(err)
+	}
+
 	cmd.ID.Session = kv.SessionID(id)
 	res, err := n.Group.CommitAsLeader(ctx, &cmd)
 	switch {

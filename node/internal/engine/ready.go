@@ -13,7 +13,10 @@ import (
 
 // WaitReady waits until the node can serve requests, either as the leader or as a follower that has
 // caught up. If ctx is done or the node stops first, the error explains why it is not ready.
-func (n *Node) WaitReady(ctx context.Context) error {
+func (n *Node) WaitReady(ctx context.Context) error { return n.waitReady(ctx, nil) }
+
+// waitReady is like WaitReady, but also returns nil once orElse is closed.
+func (n *Node) waitReady(ctx context.Context, orElse <-chan struct{}) error {
 	if err := validate.Context(ctx); err != nil {
 		return err
 	}
@@ -26,6 +29,8 @@ func (n *Node) WaitReady(ctx context.Context) error {
 
 		select {
 		case <-n.Group.Changed(r.Epoch):
+		case <-orElse:
+			return nil
 		case <-n.Done():
 			return cmp.Or(n.Err(), consensus.ErrClosed)
 		case <-ctx.Done():
@@ -42,7 +47,7 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 	if n.Group.HasWritesBefore(time.Time{}) {
 		return nil
 	}
-	if err := n.WaitReady(ctx); err != nil {
+	if err := n.waitReady(ctx, n.Group.CaughtUp()); err != nil {
 		return consensus.NotApplied(err)
 	}
 	return nil

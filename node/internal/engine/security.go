@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 
 	"github.com/dengine/dengine/internal/security/access"
@@ -10,6 +11,29 @@ import (
 
 // Security returns the node's certificates and client tokens.
 func (n *Node) Security() *access.Security { return n.security }
+
+// ForOwner returns a handle to n for the owner of its data directory, who can already read all of the
+// data. It keeps working if the cluster requires tokens and the node has none, whereas n then fails
+// every read and write with consensus.ErrOutOfService.
+func (n *Node) ForOwner() *Node { return &Node{core: n.core, isOwner: true} }
+
+// checkTokens is like consensus.Group.CheckTokens, but exempts the owner. Call it after waiting for the
+// state that is to be read.
+func (n *Node) checkTokens() error {
+	if n.isOwner {
+		return nil
+	}
+	return n.Group.CheckTokens()
+}
+
+// awaitTokenCheck is like consensus.Group.AwaitTokenCheck, but exempts the owner. Call it before a write
+// that has not waited for the state.
+func (n *Node) awaitTokenCheck(ctx context.Context) error {
+	if n.isOwner {
+		return nil
+	}
+	return n.Group.AwaitTokenCheck(ctx)
+}
 
 // CheckSecurity loads the certificates and tokens, and returns an error if they are unusable.
 // Otherwise, it returns the warnings that would appear in the node's Status. httpListen is the

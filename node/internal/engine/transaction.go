@@ -139,6 +139,9 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	// Capture the state before looking for a stored result. Otherwise, a retry of the same request
 	// could commit in between, and f would see its effects.
 	state := n.state.Items()
+	if err := n.checkTokens(); err != nil {
+		return kv.Result{}, consensus.NotApplied(err)
+	}
 	if u.hasDedupID() {
 		if res, found := n.state.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
 			return res, u.confirmState(ctx) // the key could have expired and been reused since
@@ -267,7 +270,8 @@ func (e readError) Unwrap() []error { return []error{consensus.ErrNotApplied, e.
 // ViewLocal runs f on this node's current state. The node must have caught up and still be in
 // service. Unlike View, it ignores Config.WeakerReads and keeps working after Close.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
-	if err := n.Group.Check(consensus.CaughtUp); err != nil {
+	caughtUpErr := n.Group.Check(consensus.CaughtUp)
+	if err := cmp.Or(n.checkTokens(), caughtUpErr); err != nil {
 		return readError{err}
 	}
 	_, err := n.view(f)

@@ -88,12 +88,18 @@ func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, runErr error
 	return err
 }
 
+// CheckInService returns an error if a client that is following changes must stop; see
+// consensus.InService and ForOwner.
+func (n *Node) CheckInService() error {
+	return cmp.Or(n.Group.Check(consensus.InService), n.checkTokens())
+}
+
 // awaitChangeInService is like AwaitChange but fails once the node is out of service, because its state
 // may then never change again.
 func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
 	for {
 		roleChanged := n.Group.Changed(n.Group.Report().Epoch)
-		if err := n.Group.Check(consensus.InService); err != nil {
+		if err := n.CheckInService(); err != nil {
 			return err
 		}
 		if _, err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, consensus.ErrInterrupted) {

@@ -16,7 +16,6 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -167,7 +166,7 @@ func (w *watch) follow(ctx context.Context, out io.Writer) error {
 	isFirst := true
 	var nextRound time.Time
 
-	for ctx.Err() == nil && group.Check(consensus.InService) == nil {
+	for ctx.Err() == nil && w.api.node.CheckInService() == nil {
 		// The state that is read next includes everything that this beat has confirmed.
 		beat := w.api.feeds.beat.Load()
 		now, index := w.state.Summarize(w.feed.scan)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
-	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -94,7 +93,7 @@ func (all *feeds) confirm() {
 	case err == nil:
 		all.publish(asked)
 		delay = all.heartbeat - time.Since(asked)
-	case all.node.Group.Check(consensus.InService) != nil:
+	case all.node.CheckInService() != nil:
 		all.publish(time.Time{}) // proves nothing, but wakes the watches so that they end
 	}
 

@@ -59,6 +59,9 @@ func (g *generator) command() kv.Command {
 		if g.rnd.IntN(4) == 0 {
 			return kv.Command{Op: kv.OpFormat, Format: g.rnd.Uint64N(kv.FormatNewest + 1)}
 		}
+		if g.rnd.IntN(4) == 0 {
+			return kv.Command{Op: kv.OpTokens, Required: g.rnd.IntN(2) > 0}
+		}
 		return kv.Command{Op: kv.OpMemberName, Key: fmt.Append(nil, "n", g.rnd.IntN(5)), Allowed: g.rnd.IntN(2) > 0}
 	}
 

@@ -73,6 +73,10 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 		f.wantResult(shared(inSeries(payment("renewed", ""), "s", 2)), kv.StatusOK, false)
 	}
 
+	if format >= kv.Format10 {
+		f.apply(kv.Command{Op: kv.OpTokens, Required: true})
+	}
+
 	f.term, f.elapsed = 4, 0
 	f.advance(sessionTimeout / 2)
 	f.apply(del("k1"))

@@ -24,6 +24,15 @@ func (m *Machine) BeginNewCluster(microseconds uint64) {
 	m.quota = Quota{}
 }
 
+// SetRequiresTokens sets what RequiresTokens reports. If necessary, it raises the format to one that
+// stores this, as the initial state of a new cluster may need.
+func (m *Machine) SetRequiresTokens(required bool) {
+	m.requiresTokens = required
+	if required {
+		m.raisedFormat = max(m.raisedFormat, Format10)
+	}
+}
+
 // continueCounter returns the value from which a new cluster continues a counter. It only runs ahead
 // of the clock if the clock is evidently wrong, since the next cluster would otherwise start below it.
 func continueCounter(counter, microseconds uint64) uint64 {

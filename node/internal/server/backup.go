@@ -45,7 +45,7 @@ func (a *adminServer) serveBackup(ctx *fasthttp.RequestCtx) {
 		return
 	}
 
-	b, err := a.takeBackup(string(ctx.QueryArgs().Peek("stale")) == "true")
+	b, err := a.takeBackup(string(ctx.QueryArgs().Peek("stale")) == "true", isSocket(ctx))
 	if err != nil {
 		release()
 		protocol.NewProblem(http.StatusServiceUnavailable, "not_ready", err.Error()).Write(ctx)
@@ -72,13 +72,19 @@ func (a *adminServer) writeBackup(w io.Writer, b consensus.Backup) error {
 
 // takeBackup returns a backup that includes every acknowledged write. If stale is true, it uses the
 // node's local state instead, however old.
-func (a *adminServer) takeBackup(stale bool) (b consensus.Backup, err error) {
+func (a *adminServer) takeBackup(stale, isOwner bool) (b consensus.Backup, err error) {
+	group := a.node.Group
+	take := group.StaleBackup
 	var hint string
-	if stale {
-		b, err = a.node.Group.StaleBackup()
-	} else {
-		b, err = a.node.Group.Backup(context.Background())
+	if !stale {
+		take = func() (consensus.Backup, error) { return group.Backup(context.Background()) }
 		hint = `; if the cluster has lost its quorum or been superseded, "backup --stale" saves this node's own data`
+	}
+
+	if isOwner {
+		b, err = take()
+	} else {
+		b, err = group.BackupForClient(take)
 	}
 	if err != nil {
 		return b, errors.New(a.node.Explain("this node cannot take a backup now", err) + hint)

@@ -19,7 +19,7 @@ func (s *Server) openSocket(log *zap.Logger) error {
 		return err
 	}
 
-	api := httpapi.New(s.serveCtx, s.Node, httpapi.Config{Security: new(access.Security)})
+	api := httpapi.New(s.serveCtx, s.Node.ForOwner(), httpapi.Config{Security: new(access.Security)})
 	limits := httpapi.DefaultLimits(cfg)
 	limits.Conns = memlimit.AdminConns(cfg.MemoryBytes)
 	s.socket = api.NewServer(ln, httpserver.Config{Limits: limits}, log)

@@ -44,6 +44,8 @@ type Info struct {
 	Keys    int       `json:"keys"`
 	Time    time.Time `json:"time"`
 	Version string    `json:"version"` // version of the node that wrote the backup
+	// RequiresTokens repeats that part of the state, because a JSON backup has nowhere else to keep it.
+	RequiresTokens bool `json:"requires_tokens,omitempty"`
 	// Lineage contains the keys of the cluster and its predecessors. A restored cluster uses them
 	// to prove that it is their successor.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
@@ -65,6 +67,8 @@ func WritePaced(ctx context.Context, w io.Writer, lineage []datadir.Predecessor,
 		Time:    time.Now().UTC(),
 		Version: buildinfo.Version(),
 		Lineage: lineage,
+
+		RequiresTokens: view.RequiresTokens(),
 	})
 	if err != nil {
 		return err

@@ -132,6 +132,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	if header.Term != 0 {
 		m.Advance(header.Index, header.Term)
 	}
+	m.SetRequiresTokens(header.RequiresTokens)
 	return m, header.Info, nil
 }
 

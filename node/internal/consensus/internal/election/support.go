@@ -96,6 +96,8 @@ type Rank struct {
 	Term  uint64 `json:"term"`  // term of the last log entry
 	Index uint64 `json:"index"` // index of the last log entry
 
+	// LacksTokens means that the voter would serve no clients, and would pass leadership on.
+	LacksTokens bool `json:"lacks_tokens,omitempty"`
 	// Unready means that the voter is stopping, or would have to work through a backlog of entries
 	// before it could serve as the leader.
 	Unready bool `json:"unready,omitempty"`
@@ -115,12 +117,15 @@ type Rank struct {
 
 // outranks reports whether r should call the election in preference to other. The longer log wins,
 // since that voter would never vote for the other (Raft paper, section 5.4.1). If the logs are
-// equal, we avoid a voter that is catching up or shutting down, because it can't serve clients.
-// After that we prefer the faster disk, because a leader with a slow disk would just step aside
-// again.
+// equal, we avoid a voter that lacks tokens, is catching up or is shutting down, because it can't
+// serve clients. After that we prefer the faster disk, because a leader with a slow disk would just
+// step aside again.
 func (r Rank) outranks(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0
+	}
+	if r.LacksTokens != other.LacksTokens {
+		return other.LacksTokens
 	}
 	if r.Unready != other.Unready {
 		return other.Unready
@@ -150,6 +155,7 @@ func (e *Elections) rank() Rank {
 		ID:          string(e.self),
 		Term:        stat("last_log_term"),
 		Index:       stat("last_log_index"),
+		LacksTokens: e.cfg.Standing.Has(standing.LacksTokens),
 		Unready:     e.checkCaughtUp() != nil || e.cfg.Standing.Check(standing.TakeOver) != nil,
 		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),

@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/standing"
 	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -296,12 +297,15 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 }
 
 // ConnectedRPC checks that a voter can connect to a majority, as it must to win an election. It
-// fails if the voter can't, is still catching up or has no disk space for writes.
+// fails if the voter can't, lacks tokens, is still catching up or has no disk space for writes.
 var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
 // HandleConnected responds to ConnectedRPC. It dials new connections rather than relying on pooled
 // ones, because a leader needs more connections than the pool holds.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
+	if reason := e.cfg.Standing.Reason(standing.ServeClients); reason != "" {
+		return none, errors.New(reason)
+	}
 	if err := e.checkCaughtUp(); err != nil {
 		return none, err
 	}

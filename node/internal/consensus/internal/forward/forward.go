@@ -111,10 +111,8 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			err = outcome.NoLeader(context.Cause(ctx))
 			return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
 		}
-		if check, ok := ctx.Value(retryCheckKey{}).(func() error); ok {
-			if err := check(); err != nil {
-				return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
-			}
+		if err := CheckRetry(ctx); err != nil {
+			return res, unknownIfInDoubt(outcome.NotApplied(err), inDoubt)
 		}
 	}
 }
@@ -126,6 +124,14 @@ type retryCheckKey struct{}
 // leader. If check returns an error, Commit gives up.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return context.WithValue(ctx, retryCheckKey{}, check)
+}
+
+// CheckRetry calls the function that WithRetryCheck added to ctx, if any.
+func CheckRetry(ctx context.Context) error {
+	if check, ok := ctx.Value(retryCheckKey{}).(func() error); ok {
+		return check()
+	}
+	return nil
 }
 
 // unknownIfInDoubt turns an error into an unknown outcome if an earlier attempt may have been

@@ -34,6 +34,11 @@ type FSM struct {
 
 	BeforeApply atomic.Pointer[func()] // test hook for delaying ApplyBatch
 
+	// RequiresTokens reports whether the cluster requires tokens. After a restart, it includes entries
+	// that have not been applied yet. It changes before any later entry can be read.
+	RequiresTokens atomic.Bool
+	tokensIndex    uint64 // of the last kv.OpTokens in the log that the node started with
+
 	loggedNames  sync.Map // name -> loggedName
 	attempts     attemptTracker
 	pendingViews map[uint64]*pendingView // keyed by log index; guarded by mu
@@ -95,6 +100,7 @@ func (f *FSM) applyLog(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	defer f.capturePendingView()
+	defer f.publishTokens()
 
 	switch {
 	case f.decodeErr != nil:
@@ -121,8 +127,8 @@ func (f *FSM) applyLog(l *raft.Log) any {
 	return ApplyResult{Results: results, Start: f.appliedAt}
 }
 
-// Preview returns an error if this version cannot decode the log entry, and notes what IsRemoved needs
-// to know about it. It must not be called once raft is running.
+// Preview returns an error if this version cannot decode the log entry, and notes what IsRemoved and
+// RequiresTokens need to know about it. It must not be called once raft is running.
 func (f *FSM) Preview(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
@@ -133,11 +139,22 @@ func (f *FSM) Preview(l *raft.Log) error {
 	}
 
 	for i := range f.entry.Commands {
-		if c := &f.entry.Commands[i]; c.Op == kv.OpMemberName {
+		switch c := &f.entry.Commands[i]; {
+		case c.Op == kv.OpMemberName:
 			f.loggedNames.Store(string(c.Key), loggedName{l.Index, c.Allowed})
+		case c.Op == kv.OpTokens && l.Index > f.Index.Load():
+			f.tokensIndex = l.Index
+			f.RequiresTokens.Store(c.Required)
 		}
 	}
 	return nil
+}
+
+// publishTokens updates RequiresTokens, unless Preview has seen a later entry. f.mu must be held.
+func (f *FSM) publishTokens() {
+	if required := f.machine.RequiresTokens(); required != f.RequiresTokens.Load() && f.machine.Index() >= f.tokensIndex {
+		f.RequiresTokens.Store(required)
+	}
 }
 
 // A loggedName is the last decision about a member name in the log that the node started with.
@@ -203,6 +220,7 @@ func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
 	m.OnChange(f.keyChanged)
 	f.machine = m
+	f.publishTokens()
 	f.mu.Unlock()
 
 	f.attempts.skipAll(m.Term())

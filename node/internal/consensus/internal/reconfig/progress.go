@@ -21,6 +21,8 @@ type Status struct {
 	Applied          uint64 `json:"applied"`
 	PermanentLearner bool   `json:"learner"`                    // must not be promoted
 	CatchUpPercent   *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
+	TokensFile       bool   `json:"tokens_file,omitempty"`
+	NoTokens         bool   `json:"no_tokens,omitempty"` // is configured to serve without a tokens file
 	// Members lists the member ids according to the responder's log.
 	Members   []string `json:"members"`
 	NameTaken bool     `json:"taken"` // the caller's name now belongs to a different member
@@ -38,6 +40,8 @@ func (r *Reconfigurer) handleStatus(from membership.Self, _ struct{}) (Status, e
 		Applied:          report.Applied,
 		PermanentLearner: r.PermanentLearner,
 		CatchUpPercent:   report.CatchUpPercent,
+		TokensFile:       r.Role.TokensFile,
+		NoTokens:         r.Role.NoTokens,
 	}
 	if report.Following {
 		status.LeaderID = string(r.Replica.Leader())

@@ -38,7 +38,7 @@ const (
 // this node's own removal.
 type Reconfigurer struct {
 	Config
-	changeLock chan struct{} // semaphore held while changing the membership or state format
+	changeLock chan struct{} // semaphore held while changing the membership, state format or token requirement
 	wakeup     chan struct{} // wakes Run for an immediate check
 	applicants sync.Map      // name -> most recent applicant
 	statuses   sync.Map      // member id -> most recent Status
@@ -111,8 +111,10 @@ func (r *Reconfigurer) Run(ctx context.Context) {
 			lastRemovalCheck = time.Now()
 		}
 
+		r.handOverIfLackingTokens(ctx)
 		r.adjustQuota(ctx)
 		r.upgradeFormat(ctx)
+		r.adjustTokens(ctx)
 		for r.makeNextChange(ctx) {
 		}
 		r.announceAddresses()

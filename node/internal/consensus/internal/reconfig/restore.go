@@ -82,6 +82,10 @@ func (j *Joiner) bootstrapFromBackup(name string, relation backup.Relation) (*kv
 		return nil, fmt.Errorf("%w; add ?copy to leave it alone, or ?supersede to replace it", err)
 	}
 
+	if relation == backup.Copy {
+		state.SetRequiresTokens(false)
+	}
+
 	if err := storage.RemoveInterruptedRestore(j.Dir, hclogzap.New(j.Logger)); err != nil {
 		return nil, err
 	}

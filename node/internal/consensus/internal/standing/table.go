@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 )
 
@@ -19,6 +20,7 @@ const (
 	CheckingFence               // it is verifying a report of a successor
 	CheckingRivals              // it may have a rival, and its first check has not ended
 	Starting                    // Raft is not running yet
+	LacksTokens                 // its cluster requires tokens, but it has no tokens file
 
 	Draining  // a graceful shutdown has begun
 	Withdrawn // it has given up leadership, and balancers should stop sending requests
@@ -29,6 +31,9 @@ const (
 	DiskStalled   // a write to the log is over its time limit
 	SteppingAside // it led, but a majority can make better progress without it
 )
+
+// LacksTokensReason explains the cause LacksTokens to operators and clients.
+const LacksTokensReason = healthcheck.ReasonLacksTokens + "; set tokens, or set no-tokens to let anyone read and change the data"
 
 // ErrFenced is the error for the cause Fenced.
 var ErrFenced = errors.New("this node's cluster has been superseded by another")
@@ -45,6 +50,7 @@ var causes = [...]struct {
 	CheckingFence:  {"CheckingFence", errors.New("this node is checking a report that its cluster has been superseded")},
 	CheckingRivals: {"CheckingRivals", outcome.ErrStarting},
 	Starting:       {"Starting", outcome.ErrStarting},
+	LacksTokens:    {"LacksTokens", fmt.Errorf("%w: %s", outcome.ErrOutOfService, LacksTokensReason)},
 	Draining:       {"Draining", outcome.ErrClosed},
 	Withdrawn:      {"Withdrawn", outcome.ErrClosed},
 	ReadOnly:       {"ReadOnly", outcome.ErrClosed},
@@ -75,6 +81,7 @@ const (
 	BeListed      // report a role other than "stopped"
 	BeReady       // report itself as ready
 	Serve         // handle any request
+	ServeClients  // let anyone but the data directory's owner read or write
 	ServeStale    // serve a read without asking the leader
 	Write         // accept a write
 	Lead          // propose a write, provided that it may Write and is the leader
@@ -90,10 +97,11 @@ var duties = [...]struct {
 	Replicate:     {"Replicate", []Cause{CheckingFence, Fenced, DiskFailed, DiskStalled, SteppingAside}},
 	Receive:       {"Receive", []Cause{Fenced, DiskFailed}},
 	Campaign:      {"Campaign", []Cause{Draining, CheckingFence, Fenced, DiskFailed, DiskStalled, SteppingAside}},
-	TakeOver:      {"TakeOver", []Cause{Draining}},
-	BeListed:      {"BeListed", []Cause{Withdrawn, ReadOnly, Removed, Superseded, Rival}},
+	TakeOver:      {"TakeOver", []Cause{Draining, LacksTokens}},
+	BeListed:      {"BeListed", []Cause{Withdrawn, ReadOnly, Removed, Superseded, Rival, LacksTokens}},
 	BeReady:       {"BeReady", []Cause{DiskFailed, DiskStalled, SteppingAside, CheckingRivals}},
 	Serve:         {"Serve", []Cause{Removed, Superseded, Rival, Starting}},
+	ServeClients:  {"ServeClients", []Cause{LacksTokens}},
 	ServeStale:    {"ServeStale", []Cause{Removed, Superseded, Rival, Starting, CheckingRivals}},
 	Write:         {"Write", []Cause{Removed, Superseded, Rival, ReadOnly, Stopped, Starting, CheckingRivals}},
 	Lead:          {"Lead", []Cause{DiskFailed, DiskStalled, SteppingAside}},
