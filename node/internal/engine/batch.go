@@ -30,7 +30,7 @@ func (n *Node) NewBatch() *Batch { return &Batch{node: n, commands: n.Group.NewB
 // Add copies w into the batch. It returns the same validation errors as Node.Do, or an error from
 // consensus.Batch.Add. On error, the batch is left unchanged.
 func (b *Batch) Add(w Write) error {
-	cmd, err := b.node.newCommand(context.Background(), &w)
+	cmd, err := b.node.newCommand(&w)
 	if err != nil {
 		return consensus.NotApplied(err)
 	}

@@ -49,7 +49,7 @@ type DedupID struct {
 
 	// Unverified says that Scope is a credential that may be renewed between retries, so it cannot
 	// select a namespace. A retry with another Scope is then rejected instead of being executed
-	// again, once the cluster has kv.Format8. See kv.DedupID.Shared.
+	// again. See kv.DedupID.Shared.
 	Unverified bool
 }
 
@@ -147,6 +147,7 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	}
 
 	c.ID.Fingerprint = sum
+	c.ID.Shared = id.Unverified
 	if bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)) {
 		// Hash the whole key too. The record for a series omits the text after the number, but that
 		// text is what distinguishes otherwise identical writes.

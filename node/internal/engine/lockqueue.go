@@ -120,8 +120,7 @@ func (n *Node) takeTurn(ctx context.Context, key string) (offered bool) {
 // removes it, but the waiters don't write until it is gone.
 func (n *Node) expireIfOverdue(ctx context.Context, key string) {
 	item, _, _, now := n.state.Get([]byte(key))
-	overdue := item.Deadline != 0 && item.Deadline <= now
-	if !overdue || n.state.Format.Load() < kv.Format9 {
+	if item.Deadline == 0 || item.Deadline > now {
 		return
 	}
 

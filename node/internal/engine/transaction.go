@@ -39,7 +39,6 @@ func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*t
 	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Optimistic: true}}
 	id.addTo(&u.command, request)
 	faultDropDedupID(&u.command)
-	u.sharesKey = id.Unverified && len(u.command.ID.Key) > 0
 
 	var conflicts Conflicts
 	defer func() { result.Conflicts = conflicts }()
@@ -96,8 +95,6 @@ type update struct {
 	command kv.Command
 	lock    consensus.KeyLock // held only after a conflict
 
-	sharesKey bool // see DedupID.Unverified
-
 	// unconfirmedTerm is the term in which this node must still be the leader for the attempt's
 	// reads to be linearizable. It is zero if no confirmation is needed.
 	unconfirmedTerm uint64
@@ -132,9 +129,6 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 			return kv.Result{}, consensus.NotApplied(err)
 		}
 	}
-
-	// Check the format only now, because a node that is behind may not have seen it change.
-	u.command.ID.Shared = u.sharesKey && n.Group.HasFormat(ctx, kv.Format8)
 
 	// Capture the state before looking for a stored result. Otherwise, a retry of the same request
 	// could commit in between, and f would see its effects.

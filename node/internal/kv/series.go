@@ -38,10 +38,10 @@ type keyLookup struct {
 
 // lookupKey looks up id's idempotency key.
 //
-// When the cluster switches to Format8, two copies of a write can differ in DedupID.Shared, and be logged
-// in either order. Each therefore also looks where the other would have been stored. By then, a shared
-// series may have moved on to renewed credentials, so its first sender counts too. Other senders don't, or
-// anyone could block a verified client's series.
+// Versions before 0.5.0 set DedupID.Shared only from Format8, so two copies of a write can differ in it, and
+// be logged in either order. Each therefore also looks where the other would have been stored. By then, a
+// shared series may have moved on to renewed credentials, so its first sender counts too. Other senders
+// don't, or anyone could block a verified client's series.
 func (m *Machine) lookupKey(id *DedupID) keyLookup {
 	own := keyLookup{scope: id.Scope}
 	own.key, own.number = ParseSeries(id.Key)

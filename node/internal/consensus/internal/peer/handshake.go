@@ -260,14 +260,14 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (verified bool, err error
 }
 
 // checkVersion rejects a member that is too old to run alongside this one, given the newest state format
-// that it can read. It would miss the metadata in our appends, which protects it from a diverging log.
+// that it can read.
 func (p *Port) checkVersion(name string, format uint64) error {
-	if format >= kv.Format8 {
+	if format >= kv.FormatShared {
 		return nil
 	}
 
-	err := fmt.Errorf("%s is running a version before 0.3.0, which cannot work with this version of %s; "+
-		"upgrade every node to 0.3.0 first", name, p.self.From)
+	err := fmt.Errorf("%s is running a version before 0.4.0, which cannot work with this version of %s; "+
+		"upgrade every node to 0.4.0 first", name, p.self.From)
 	p.Log.Warn("rejected a member", zap.String("member", name), zap.Error(err))
 	return err
 }

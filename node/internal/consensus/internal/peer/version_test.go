@@ -9,16 +9,16 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-const upgradeAdvice = "upgrade every node to 0.3.0 first"
+const upgradeAdvice = "upgrade every node to 0.4.0 first"
 
 func TestCallerThatIsTooOldIsRejected(t *testing.T) {
 	t.Parallel()
 	a := openPort(t, "a", "1")
-	old := openPort(t, "b", "2", func(cfg *Config) { cfg.Node.(*fakeNode).format = kv.Format8 - 1 })
+	old := openPort(t, "b", "2", func(cfg *Config) { cfg.Node.(*fakeNode).format = kv.FormatShared - 1 })
 	a.Node.(*fakeNode).addrs = map[string][]string{"b": {old.Addr().String()}}
 
 	_, err := old.connectTo(t.Context(), StreamLiveness, "a", a.Addr().String())
-	wantErrorContaining(t, "connecting from 0.2.0", err, upgradeAdvice)
+	wantErrorContaining(t, "connecting from 0.3.0", err, upgradeAdvice)
 }
 
 func TestAcceptorThatIsTooOldIsRejected(t *testing.T) {
@@ -40,11 +40,11 @@ func TestAcceptorThatIsTooOldIsRejected(t *testing.T) {
 		var chal json.RawMessage
 		var reply HelloReply
 		if ReadFrame(upstream, &chal) == nil && WriteFrame(relay, chal) == nil && ReadFrame(upstream, &reply) == nil {
-			reply.Format = kv.Format8 - 1
+			reply.Format = kv.FormatShared - 1
 			_ = WriteFrame(relay, reply)
 		}
 	}()
 
 	_, err = a.clientHandshake(t.Context(), conn, StreamLiveness, "b", addr)
-	wantErrorContaining(t, "connecting to 0.2.0", err, upgradeAdvice)
+	wantErrorContaining(t, "connecting to 0.3.0", err, upgradeAdvice)
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -17,10 +16,15 @@ import (
 // ErrOldVersions is returned when a command is rejected because some members cannot read it.
 var ErrOldVersions = errors.New("not every member can read this command")
 
-// CheckFormat returns an error if the state has not yet been upgraded to the given format. The
+// requiredFormat returns the format that every member can read, and that a node must read to join.
+func (r *Reconfigurer) requiredFormat() uint64 {
+	return max(kv.FormatShared, r.Replica.FSM.Format.Load())
+}
+
+// CheckFormat returns an error if some member may be unable to read the given format. The
 // error wraps ErrOldVersions and lists the members that are blocking the upgrade.
 func (r *Reconfigurer) CheckFormat(format uint64) error {
-	if r.Replica.FSM.Format.Load() >= format {
+	if format <= r.requiredFormat() {
 		return nil
 	}
 	blockers := r.membersBlockingFormat(format)
@@ -28,26 +32,6 @@ func (r *Reconfigurer) CheckFormat(format uint64) error {
 		return ErrOldVersions
 	}
 	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(blockers, ", "))
-}
-
-// maxFormatWait limits AwaitFormat, since a membership change can postpone the upgrade.
-const maxFormatWait = time.Second
-
-// AwaitFormat waits for the state to reach format, but only if this node is the leader and no member
-// blocks the upgrade.
-func (r *Reconfigurer) AwaitFormat(ctx context.Context, format uint64) {
-	ctx, cancel := context.WithTimeout(ctx, maxFormatWait)
-	defer cancel()
-
-	for r.Replica.FSM.Format.Load() < format {
-		if _, isLeader := r.Replica.LeaderTerm(); !isLeader || len(r.membersBlockingFormat(format)) > 0 {
-			return
-		}
-		r.CheckNow()
-		if !clock.Sleep(ctx, progressInterval) {
-			return
-		}
-	}
 }
 
 // membersBlockingFormat returns a description of each member that is not known to support format.

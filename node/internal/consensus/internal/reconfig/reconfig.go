@@ -174,9 +174,9 @@ func (r *Reconfigurer) handleJoinRequest(address string) (rejection string) {
 	if sender.Check(message) != nil {
 		return reason
 	}
-	if format := r.Replica.FSM.Format.Load(); readable < format {
+	if format := r.requiredFormat(); readable < format {
 		return fmt.Sprintf("%s is running an older version that reads formats up to %d, "+
-			"but the cluster's data is in format %d; install the same version as the other members",
+			"but the cluster needs format %d; install the same version as the other members",
 			s.Name, readable, format)
 	}
 
