@@ -394,14 +394,14 @@ components:
       in: query
       description: |
         Waits this long, but at most 25 s, for a change since `If-None-Match` or `since`. Without
-        either, a read of a key waits until the key exists, and a list returns immediately.
+        either, a list returns immediately, and a read of a key waits until the key exists, as with the ETag `"0"`.
       schema: {$ref: "#/components/schemas/Duration"}
     Queue:
       name: queue
       in: query
       description: |
         Waits in line for a lock, and returns 404 when it is your turn. The value is how long you need
-        to create the key. Requires `wait`, `If-None-Match` and write permission.
+        to create the key. Requires `wait`, write permission and `If-None-Match` with an ETag other than `"0"`.
       schema: {$ref: "#/components/schemas/Duration"}
     ReadIfMatch:
       name: If-Match
@@ -509,12 +509,12 @@ components:
     WriteIfMatch:
       name: If-Match
       in: header
-      description: Writes only if the key has one of these ETags (up to 32), or with `*`, if it exists.
+      description: Writes only if the key has one of these ETags (up to 32), or with `*`, if it exists. `"0"` means that the key is missing, and cannot be combined with other ETags.
       schema: {$ref: "#/components/schemas/ETags"}
     WriteIfNoneMatch:
       name: If-None-Match
       in: header
-      description: Writes only if the key has none of these ETags, or with `*`, if it doesn't exist. Cannot be combined with `If-Match`.
+      description: Writes only if the key has none of these ETags, or with `*`, if it doesn't exist. `"0"` works as in `If-Match`. Cannot be combined with `If-Match`.
       schema: {$ref: "#/components/schemas/ETags"}
     IdempotencyKey:
       name: Idempotency-Key
@@ -523,7 +523,7 @@ components:
 
   headers:
     ETag: # responses spell it Etag, as it is sent, because some clients look up headers by exact name
-      description: The version of the key, or of a list's whole range. Send it back with its quotes. Absent for a missing key and with `since`.
+      description: The version of the key, or of a list's whole range. Send it back with its quotes. A missing key's is `"0"`. Absent with `since`.
       schema: {$ref: "#/components/schemas/ETag"}
     Dengine-Writes:
       description: The number of writes to the key since it was created.
@@ -624,6 +624,7 @@ components:
     KeyNotFound:
       description: "`key_not_found`: the key does not exist."
       headers:
+        Etag: {$ref: "#/components/headers/ETag"}
         Dengine-Error: {$ref: "#/components/headers/Dengine-Error"}
         Dengine-Outcome: {$ref: "#/components/headers/Dengine-Outcome"}
         Dengine-Index: {$ref: "#/components/headers/Dengine-Index"}
@@ -924,7 +925,7 @@ components:
         key: {$ref: "#/components/schemas/Key"}
         key_base64: {$ref: "#/components/schemas/Base64"}
         etag:
-          description: The key's ETag. The quotes are optional.
+          description: The key's ETag, or 0 if it must not exist. The quotes are optional.
           type: string
           pattern: ^"?[1-9][0-9]{0,18}"?$
         exists: {type: boolean}
