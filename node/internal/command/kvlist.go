@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/kvjson"
 	"github.com/urfave/cli/v2"
 )
@@ -24,11 +26,12 @@ func printList(c *cli.Context, db *client.Client, out io.Writer, prefix string) 
 		return printCount(c, db, out, r)
 	}
 
+	if c.Bool("json") {
+		return printJSONList(out, db.Scan(c.Context, r), r.KeysOnly)
+	}
+
 	format := listLine
-	switch {
-	case c.Bool("json"):
-		format = func(item client.Item) string { return jsonLine(item, r.KeysOnly) }
-	case r.KeysOnly:
+	if r.KeysOnly {
 		format = func(item client.Item) string { return quoteIfUnsafe(item.Key) + "\n" }
 	}
 
@@ -41,6 +44,26 @@ func printList(c *cli.Context, db *client.Client, out io.Writer, prefix string) 
 		}
 	}
 	return nil
+}
+
+// printJSONList prints one object per item, in such a way that kv import refuses a list that was cut
+// short. A failure adds a line that says so. In case the process is killed instead, each object stays
+// open until the next one is ready.
+func printJSONList(out io.Writer, items iter.Seq2[client.Item, error], keysOnly bool) error {
+	closing := ""
+	for item, err := range items {
+		if err != nil {
+			_, _ = io.WriteString(out, closing+backup.IncompleteLine) // err is the more useful one
+			return err
+		}
+		if _, err := io.WriteString(out, closing+openJSONObject(item, keysOnly)); err != nil {
+			return err
+		}
+		closing = "}\n"
+	}
+
+	_, err := io.WriteString(out, closing)
+	return err
 }
 
 func printCount(c *cli.Context, db *client.Client, out io.Writer, r client.Range) error {
@@ -62,9 +85,9 @@ func listLine(item client.Item) string {
 	return quoteIfUnsafe(item.Key) + "\t" + quoteIfUnsafe(item.Value) + "\n"
 }
 
-// jsonLine formats item like a key in a JSON backup. There is no header to say when the list was
-// taken, so it gives the expiry time instead of a TTL.
-func jsonLine(item client.Item, keysOnly bool) string {
+// openJSONObject formats item like a key in a JSON backup, but without the closing brace. There is no
+// header to say when the list was taken, so it gives the expiry time instead of a TTL.
+func openJSONObject(item client.Item, keysOnly bool) string {
 	b := kvjson.AppendField([]byte("{"), "key", []byte(item.Key))
 	if !keysOnly { // an empty value would let kv import erase the real one
 		b = kvjson.AppendField(append(b, ','), "value", []byte(item.Value))
@@ -73,5 +96,5 @@ func jsonLine(item client.Item, keysOnly bool) string {
 	if !item.Expires.IsZero() {
 		b = fmt.Appendf(b, `,"expires":%q`, item.Expires.UTC().Round(time.Millisecond).Format(time.RFC3339Nano))
 	}
-	return string(b) + "}\n"
+	return string(b)
 }

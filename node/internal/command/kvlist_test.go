@@ -3,6 +3,8 @@ package command_test
 import (
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"strconv"
 	"strings"
 	"testing"
@@ -92,4 +94,43 @@ func TestListOptions(t *testing.T) {
 		start(t, c.URL, append([]string{"kv"}, args...)...).wantExit(1, "")
 	}
 	start(t, c.URL, "kv", "get", "a").wantExit(0, "1")
+}
+
+func TestImportRefusesListThatWasCutShort(t *testing.T) {
+	for _, killed := range []bool{false, true} {
+		t.Run(fmt.Sprint("killed=", killed), func(t *testing.T) {
+			secondPage := make(chan struct{}, 1)
+			source := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				switch {
+				case !r.URL.Query().Has("cursor"):
+					fmt.Fprint(w, `{"items":[{"key":"a","value":"1","etag":"1"},{"key":"b","value":"2","etag":"2"}],"cursor":"b"}`)
+				case killed:
+					secondPage <- struct{}{}
+					<-r.Context().Done()
+				default:
+					w.WriteHeader(http.StatusForbidden)
+				}
+			}))
+			defer source.Close()
+
+			list := start(t, source.URL, "kv", "list", "--json")
+			if killed {
+				<-secondPage
+				_ = list.cmd.Process.Kill()
+			}
+			export, _ := io.ReadAll(list.stdout)
+			if !strings.Contains(string(export), `"key":"b"`) {
+				t.Fatalf("output = %q, want the first page", export)
+			}
+
+			target, requests := startFake(t, http.StatusTeapot, "", "")
+			importer := start(t, target, "kv", "import")
+			_, _ = importer.stdin.Write(export)
+			importer.stdin.Close()
+			importer.wantExit(1, "")
+			if n := requests.Load(); n != 0 {
+				t.Errorf("import sent %d requests for %q, want none", n, export)
+			}
+		})
+	}
 }

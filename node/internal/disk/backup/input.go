@@ -3,7 +3,10 @@ package backup
 import (
 	"bufio"
 	"bytes"
+	"cmp"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"regexp"
 )
@@ -28,6 +31,11 @@ func detectJSON(br *bufio.Reader) (bool, error) {
 	}
 	text, hasBOM := bytes.CutPrefix(start, []byte(utf8BOM))
 	text = bytes.TrimLeft(text, " \t\r\n")
+	skipBOM := func() {
+		if hasBOM {
+			_, _ = br.Discard(len(utf8BOM)) // can't fail, since it is buffered
+		}
+	}
 
 	switch {
 	case bytes.HasPrefix(text, []byte("\xff\xfe")), bytes.HasPrefix(text, []byte("\xfe\xff")):
@@ -35,14 +43,24 @@ func detectJSON(br *bufio.Reader) (bool, error) {
 	case bytes.HasPrefix(text, []byte("{\x00")):
 		return false, contentError{errors.New("it is UTF-16 text; convert it with: iconv -f UTF-16LE -t UTF-8")}
 	case arrayStart.Match(text):
-		return false, contentError{errors.New(`it is a JSON array; convert it to one JSON object per line, ` +
-			`such as {"key":"a","value":"1"}, with: jq -c '.[]'`)}
+		skipBOM()
+		return false, arrayError(br)
 	case !bytes.HasPrefix(text, []byte("{")):
 		return false, nil
 	}
 
-	if hasBOM {
-		_, _ = br.Discard(len(utf8BOM)) // can't fail, since it is buffered
-	}
+	skipBOM()
 	return true, nil
+}
+
+// IncompleteLine ends a list of keys that failed partway, so that it cannot be mistaken for the whole.
+const IncompleteLine = `{"error":"incomplete","message":"the list failed before its end"}` + "\n"
+
+// objectError explains why object n of a JSON backup is not an item, given the error from parsing it.
+func objectError(n int, object []byte, err error) error {
+	var marker struct{ Error string }
+	if json.Unmarshal(object, &marker) == nil && marker.Error == "incomplete" {
+		return contentError{fmt.Errorf("object %d says that kv list failed there, so keys are missing; list them again", n)}
+	}
+	return cmp.Or[error](foreignError(object, ""), contentError{fmt.Errorf("object %d: %w", n, err)})
 }

@@ -33,6 +33,7 @@ func TestErrorNamesTheCauseIfInputIsComplete(t *testing.T) {
 		{"{\"key\":\"a\",\"value\":\"caf\xe9\"}", "not UTF-8"},
 		{`{"key":"a","value":""} {"key":"` + strings.Repeat("k", 5000) + `","value":""}`, "object 2: key: too large: 5000 bytes"},
 		{`{"key":"a","value":""} {"key":"a","value":""}`, "duplicate key"},
+		{`{"key":"a","value":""}` + backup.IncompleteLine, "object 2 says that kv list failed"},
 		{`{"key":"a","value":"",}`, "object 1 is not valid JSON"},
 	} {
 		_, _, err := backup.ReadState(strings.NewReader(tc.input))

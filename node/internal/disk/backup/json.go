@@ -116,7 +116,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 
 		if err := putJSON(m, raw, header.Time); err != nil {
-			return nil, Info{}, contentError{fmt.Errorf("object %d: %w", n, err)}
+			return nil, Info{}, objectError(n, raw, err)
 		}
 	}
 
