@@ -70,8 +70,9 @@ type goDriver struct {
 
 	// State carried over from earlier commands.
 	next       func() ([]client.Change, error, bool)
+	nextHolder func() (client.Item, error, bool)
 	lock       *client.Lock
-	unregister func() error
+	registered func() (*client.Registration, error)
 	stopWatch  context.CancelFunc
 	lastErr    error
 }
@@ -200,13 +201,27 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 
 	case "watch":
 		ctx, d.stopWatch = context.WithCancel(ctx)
-		d.pull(sortedStates(d.db.Watch(ctx, key)))
+		d.next = pull(d.t, sortedStates(d.db.Watch(ctx, key)))
 	case "changes":
 		ctx, d.stopWatch = context.WithCancel(ctx)
-		d.pull(d.db.Changes(ctx, key))
+		d.next = pull(d.t, d.db.Changes(ctx, key))
 
 	case "lock":
 		d.lock, err = d.acquireLock(ctx, key, parseSeconds(value), parseSeconds(extra))
+	case "lock-with":
+		if parseSeconds(extra) == 0 {
+			d.lock, err = d.db.TryLockWithValue(ctx, key, value, time.Hour)
+		} else {
+			d.lock, err = d.db.LockWithValue(ctx, key, value, time.Hour)
+		}
+	case "holder":
+		it, err := d.db.Holder(ctx, key)
+		return formatHolder(it), err
+	case "watch-holder":
+		d.nextHolder = pull(d.t, d.db.WatchHolder(ctx, key))
+	case "next-holder":
+		it, err, _ := d.nextHolder()
+		return formatHolder(it), err
 	case "await-loss":
 		<-d.lock.Context.Done()
 		if cause := context.Cause(d.lock.Context); !errors.Is(cause, client.ErrLockLost) {
@@ -218,21 +233,19 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, extra string) (str
 	case "register":
 		// Unlike its Python counterpart, Register blocks during an outage, so run it in the
 		// background.
-		var registration *client.Registration
-		registered := make(chan error, 1)
-		go func() {
-			var err error
-			registration, err = d.db.Register(ctx, key, value, parseSeconds(extra))
-			registered <- err
-		}()
-		d.unregister = func() error {
-			if err := <-registered; err != nil {
-				return err
-			}
-			return registration.Release()
+		d.registered = sync.OnceValues(func() (*client.Registration, error) {
+			return d.db.Register(ctx, key, value, parseSeconds(extra))
+		})
+		go func() { _, _ = d.registered() }()
+	case "set-registered", "unregister":
+		registration, err := d.registered()
+		if err != nil {
+			return "", err
 		}
-	case "unregister":
-		err = d.unregister()
+		if verb == "unregister" {
+			return "ok", registration.Release()
+		}
+		return "ok", registration.Set(ctx, strings.Repeat(key, max(int(parseInt(value)), 1)))
 
 	default:
 		return "unknown command " + verb, nil
@@ -301,14 +314,21 @@ func (d *goDriver) acquireLock(ctx context.Context, name string, ttl, wait time.
 	return d.db.Lock(ctx, name, ttl)
 }
 
-func (d *goDriver) pull(stream iter.Seq2[[]client.Change, error]) {
+func pull[T any](t *testing.T, stream iter.Seq2[T, error]) func() (T, error, bool) {
 	next, stop := iter.Pull2(stream)
-	d.next = next
-	d.t.Cleanup(func() {
-		if !d.t.Failed() { // after a failure, next may still be running
+	t.Cleanup(func() {
+		if !t.Failed() { // after a failure, next may still be running
 			stop()
 		}
 	})
+	return next
+}
+
+func formatHolder(it client.Item) string {
+	if it.ETag == 0 {
+		return "absent"
+	}
+	return fmt.Sprint(escape(it.Value), " ", it.ETag)
 }
 
 func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Change, error] {

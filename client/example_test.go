@@ -203,6 +203,46 @@ func ExampleClient_Lock() {
 	}
 }
 
+// Leader election: every instance runs this, and the one that holds the lock leads.
+func ExampleClient_LockWithValue() {
+	for {
+		lock, err := db.LockWithValue(context.Background(), "scheduler", "10.0.0.1:3000", 10*time.Second)
+		if err != nil {
+			log.Print(err)
+			return
+		}
+
+		fmt.Println("leading")
+		<-lock.Context.Done() // do the leader's work under this context
+		log.Print(lock.Release())
+	}
+}
+
+func ExampleClient_Holder() {
+	leader, err := db.Holder(context.Background(), "scheduler")
+	switch {
+	case errors.Is(err, client.ErrNotFound):
+		fmt.Println("there is no leader")
+	case err != nil:
+		log.Print(err)
+	default:
+		fmt.Println("the leader is at", leader.Value)
+	}
+}
+
+func ExampleClient_WatchHolder() {
+	for leader, err := range db.WatchHolder(context.Background(), "scheduler") {
+		switch {
+		case err != nil:
+			log.Print(err)
+		case leader.ETag == 0:
+			fmt.Println("there is no leader")
+		default:
+			fmt.Println("the leader is at", leader.Value)
+		}
+	}
+}
+
 // A job that is skipped if another process is already running it.
 func ExampleClient_TryLock() {
 	lock, err := db.TryLock(context.Background(), "cleanup", 10*time.Second)
@@ -235,4 +275,9 @@ func ExampleClient_Register() {
 
 	fmt.Println("registered")
 	<-ctx.Done()
+
+	// Tell callers to go elsewhere while the requests in progress finish.
+	if err := registration.Set(context.Background(), "draining"); err != nil {
+		log.Print(err)
+	}
 }

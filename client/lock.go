@@ -6,10 +6,18 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
+	"strings"
 	"sync"
 	"time"
 )
+
+const lockPrefix = "locks/"
+
+// MaxLockValueBytes is the size limit for the value that a lock carries. It is small because all locks
+// share the little room that a full cluster keeps for them.
+const MaxLockValueBytes = 256
 
 // Lock is a lock held by this client. A background goroutine renews it every third of its TTL until
 // Release is called. A Lock represents a single acquisition: to acquire the lock again, or from another
@@ -48,14 +56,27 @@ type Lock struct {
 // lock is held. If ctx is done while the write that acquires the lock is in flight, Lock spends up to 5
 // s (or the client's timeout, if shorter) undoing that write before it returns.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
-	return c.lock(ctx, name, ttl, (*lease).acquire)
+	return c.LockWithValue(ctx, name, "", ttl)
+}
+
+// LockWithValue is like [Client.Lock], but the lock carries a value, such as the caller's address, which
+// others can read with [Client.Holder]. The value is limited to [MaxLockValueBytes], and cannot change
+// while the lock is held. It does not identify the holder, so callers with the same value still exclude
+// each other.
+func (c *Client) LockWithValue(ctx context.Context, name, value string, ttl time.Duration) (*Lock, error) {
+	return c.lock(ctx, name, value, ttl, (*lease).acquire)
 }
 
 // TryLock is like [Client.Lock] but returns [ErrLockHeld] instead of waiting if another client holds
 // the lock. It returns [ErrUnavailable] after the client's timeout, or after just 5 s if it cannot even
 // read the lock's key.
 func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
-	return c.lock(ctx, name, ttl, func(l *lease, ctx, graceCtx context.Context) error {
+	return c.TryLockWithValue(ctx, name, "", ttl)
+}
+
+// TryLockWithValue is like [Client.TryLock], but the lock carries a value, as with [Client.LockWithValue].
+func (c *Client) TryLockWithValue(ctx context.Context, name, value string, ttl time.Duration) (*Lock, error) {
+	return c.lock(ctx, name, value, ttl, func(l *lease, ctx, graceCtx context.Context) error {
 		_, err := l.tryAcquire(ctx, graceCtx, min(c.timeout, maxProgressLimit), c.timeout)
 		return err
 	})
@@ -64,11 +85,20 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 // lock implements Lock and TryLock. The acquire function must use graceCtx for puts and ctx for all
 // other requests; see withGracePeriod.
 func (c *Client) lock(
-	ctx context.Context, name string, ttl time.Duration, acquire func(l *lease, ctx, graceCtx context.Context) error,
+	ctx context.Context, name, value string, ttl time.Duration, acquire func(l *lease, ctx, graceCtx context.Context) error,
 ) (*Lock, error) {
+	if len(value) > MaxLockValueBytes {
+		return nil, fmt.Errorf("the lock's value is %d bytes but the limit is %d; store larger data under another key",
+			len(value), MaxLockValueBytes)
+	}
+
+	// The random part is how a client recognizes its own put after a lost response.
 	host, _ := os.Hostname() // purely informational
-	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
-	l, err := c.newLease("locks/"+name, holder, ttl)
+	stored := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
+	if value != "" {
+		stored += "\n" + value
+	}
+	l, err := c.newLease(lockPrefix+name, stored, ttl)
 	if err != nil {
 		return nil, err
 	}
@@ -223,3 +253,40 @@ func (l *Lock) Expiry() time.Time { return l.lease.timeAt(100) }
 // means that the lock was renewed in time but its key has been left to expire. Writes that succeeded
 // with [Lock.Check] stand regardless of the error. Subsequent calls return the same result.
 func (l *Lock) Release() error { return l.release() }
+
+// Holder returns the named lock's current holder, or [ErrNotFound] if the lock is free. The item's Value
+// is the one that the holder passed to [Client.LockWithValue], if any, and its ETag is the holder's
+// [Lock.ETag]. A holder that has died is reported until its lock expires.
+//
+// Holder is always linearizable, and requires only read permission on the lock's key.
+func (c *Client) Holder(ctx context.Context, name string) (Item, error) {
+	it, err := c.get(ctx, request{}, Linearizable, lockPrefix+name)
+	return requireFound(toHolder(it), err)
+}
+
+// WatchHolder returns an iterator that yields the named lock's holder like [Client.Holder], first
+// immediately and then whenever it changes. While the lock is free, the item's ETag is 0. It skips states
+// and handles errors like [Client.Watch].
+func (c *Client) WatchHolder(ctx context.Context, name string) iter.Seq2[Item, error] {
+	key := lockPrefix + name
+	return func(yield func(Item, error) bool) {
+		var last *Item
+		for items, err := range c.Watch(ctx, key) {
+			it := items[key]
+			if err == nil && last != nil && it == *last {
+				continue // another lock has a name that starts with this one's
+			}
+
+			last = &it
+			if !yield(toHolder(it), err) {
+				return
+			}
+		}
+	}
+}
+
+// toHolder removes the first line of a lock's stored value, which leaves the holder's own.
+func toHolder(it Item) Item {
+	_, it.Value, _ = strings.Cut(it.Value, "\n")
+	return it
+}

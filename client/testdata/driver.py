@@ -39,6 +39,10 @@ def format_items(items):
     return " ".join(f"{escape(it.key)}={escape(it.value)}" if it.etag else "-" + escape(it.key) for it in items)
 
 
+def format_holder(item: dengine.Item | None) -> str:
+    return f"{escape(item.value)} {item.etag}" if item else "absent"
+
+
 def parse_range(bounds: str, options: str = "") -> dict[str, Any]:
     """Converts a range's bounds, given as a query string, and a list of its options to keyword arguments."""
     return {**dict(parse_qsl(bounds, errors="surrogateescape")), **{name: True for name in options.split(",") if name}}
@@ -161,6 +165,10 @@ def run(verb, key="", value="", extra=""):
     if verb == "next":
         items = next(stream, None)
         return "ended" if items is None else format_items(items)
+    if verb == "holder":
+        return format_holder(db.holder(key))
+    if verb == "next-holder":
+        return format_holder(next(watch))
 
     if verb == "get-after-fork":  # parent and child read concurrently and must not get each other's responses
         db.get(key)
@@ -255,6 +263,13 @@ def run(verb, key="", value="", extra=""):
 
     elif verb == "lock":
         lock = db.lock(key, ttl=float(value), wait=float(extra))
+    elif verb == "lock-with":
+        try:
+            lock = db.lock(key, ttl=3600, wait=float(extra), value=value)
+        except ValueError:
+            return "error"
+    elif verb == "watch-holder":
+        watch = db.watch_holder(key)
     elif verb == "await-loss":
         while not lock.lost:
             time.sleep(0.02)
@@ -262,6 +277,11 @@ def run(verb, key="", value="", extra=""):
         lock.release()
     elif verb == "register":
         registration = db.register(key, value, ttl=float(extra))
+    elif verb == "set-registered":
+        try:
+            registration.set(key * int(value or 1))
+        except RuntimeError:
+            return "error"
     elif verb == "unregister":
         registration.release()
     else:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import builtins
 import math
 import os
-import secrets
-import socket
 import time
 from typing import Any, Iterable, Iterator, Literal, Mapping
 from urllib.parse import urlencode
@@ -15,7 +13,7 @@ from ._cluster import BLOCKING_PROGRESS_LIMIT, DEFAULT_TIMEOUT, POLL_WAIT, Clust
 from ._connection import Server
 from ._errors import Unavailable
 from ._lease import Lease
-from ._lock import Lock, Registration
+from ._lock import Lock, Registration, lock_key, new_stored_value, to_holder
 from ._stop import Stop, Stopped
 from ._values import (UNCONDITIONAL, Data, Duration, Item, encode_range, to_bytes, to_etag, to_item, to_key, to_limit, to_seconds,
                       to_timeout)
@@ -229,7 +227,7 @@ class Client:
         """
         return Watch(self._cluster, to_bytes(prefix, "prefix"), lambda items, changed: changed)
 
-    def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None) -> Lock:
+    def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None, value: Data = "") -> Lock:
         """Acquires the named lock (the key locks/NAME) and returns it for use in a single with statement.
 
             with db.lock("report", wait=30) as lock:
@@ -243,10 +241,12 @@ class Client:
         None waits forever, and 0 tries once. Even with a short wait, the first attempt can take as long as
         the client's timeout, or 5 s if it cannot even read the lock's key. Undoing a write with an unknown
         outcome can take as long as a release.
+
+        value, such as the caller's address, is what others get from holder(). It is limited to 256 bytes, and
+        cannot change while the lock is held. Callers with the same value still exclude each other.
         """
         seconds = math.inf if wait is None else to_seconds(wait, "wait")
-        holder = f"process {os.getpid()} on {socket.gethostname()} ({secrets.token_hex(16)})"
-        lease = Lease(self._cluster, b"locks/" + to_bytes(name, "name"), holder, ttl)
+        lease = Lease(self._cluster, lock_key(name), new_stored_value(value), ttl)
 
         try:
             lease.acquire(seconds)
@@ -256,12 +256,24 @@ class Client:
             lease.abandon(lease.cleanup_deadline())
             raise
 
+    def holder(self, name: Data) -> Item | None:
+        """Returns the named lock's current holder, or None if the lock is free.
+
+        The item's value is the one that the holder passed to lock(), and its etag is the holder's Lock.etag. A
+        holder that has died is reported until its lock expires. This needs only read permission on the key.
+        """
+        return to_holder(self._cluster.get(to_key(lock_key(name)), Limits()))
+
+    def watch_holder(self, name: Data) -> Watch[Item | None]:
+        """Like watch(), but yields what holder() returns, first immediately and then whenever it changes."""
+        key = to_key(lock_key(name))
+        return Watch(self._cluster, lock_key(name), lambda items, changed: to_holder(items.get(key)), only_key=key)
+
     def register(self, key: Data, value: Data, ttl: Duration = 10) -> Registration:
         """Writes a key and keeps it alive in the background. Use the result in a with statement.
 
         If the process dies, the key expires after ttl. If the key expires or is modified, it is rewritten.
-        Each process therefore needs its own key; two processes sharing one would keep overwriting each
-        other's value.
+        Each process therefore needs its own key, and must use Registration.set to change the value.
 
         Raises Error if the cluster rejects the key. If the cluster is unavailable, this logs a warning and
         returns within the timeout, and the key is written once the cluster recovers.
@@ -274,7 +286,7 @@ class Client:
             log.warning("cannot register %r, retrying: %s", lease.key, error)
 
         try:
-            return Registration(lease)
+            return Registration(lease, self._cluster.timeout)
         except RuntimeError:  # the renewal thread could not start
             lease.abandon(lease.cleanup_deadline())
             raise

@@ -102,13 +102,30 @@ class Lease:
     def replace(self, deadline: float) -> None:
         """Writes the key, whatever its current value."""
         while True:
-            item, _ = self.get(deadline)
+            item, _ = self.get(deadline, self.stop)
             with contextlib.suppress(ConditionFailed):
                 if self._in_doubt and item and item.value == self._value:  # the response to our put was lost
                     self._adopt(item, deadline)
                 else:
                     self._put(deadline, item.etag if item else 0)
                 return
+
+    def change_value(self, value: bytes) -> None:
+        """Writes another value, retrying through outages. If that raises Error or Stopped, the old value remains."""
+        old, self._value = self._value, value
+        outage = OutageLog()
+        try:
+            while True:
+                try:
+                    return self.replace(time.monotonic() + DEFAULT_TIMEOUT)
+                except Unavailable as error:
+                    outage.warn(error)
+                    self.stop.sleep(_OUTAGE_BACKOFF)
+        except Error, Stopped:
+            if self.stop.is_set() and self._in_doubt:  # the release will only recognize the old value
+                self.abandon(self.cleanup_deadline())
+            self._value = old
+            raise
 
     @uninterruptible()  # an abandoned put could be executed after the cleanup
     def _put(self, deadline: float, etag: int) -> None:
@@ -258,7 +275,7 @@ class Lease:
 
     def _adopt(self, item: Item, deadline: float) -> None:
         self.etag = item.etag
-        self._renewed_at = self._touch(self._first_write_deadline(deadline), NEVER)
+        self._renewed_at = self._touch(self._first_write_deadline(deadline), self.stop)
 
     def _touch(self, deadline: float, stop: Stop) -> float:
         """Resets the TTL if the key still has our ETag. Returns the earliest time at which the new TTL can have started."""
@@ -268,29 +285,31 @@ class Lease:
 
     def keep_alive(self) -> str:
         """Renews the key periodically. Returns "" when stop is set, or the reason if the key is lost."""
-        delay = self.time_until(RENEW_FRACTION)
-        failure = ""
-        while self.stop.sleep(delay):
-            remaining = self.time_until(LOST_FRACTION)
-            if remaining <= 0:
-                return "the key was not renewed in time" + failure
+        while self.stop.sleep(self.time_until(RENEW_FRACTION)):
+            if reason := self.renew():
+                return reason
+        return ""
 
+    def renew(self) -> str:
+        """Resets the TTL, retrying until stop is set. Returns the reason if the key is lost, and "" otherwise."""
+        failure = ""
+        while (remaining := self.time_until(LOST_FRACTION)) > 0:
             try:
                 sent = self._touch(time.monotonic() + remaining, self.stop)
             except Stopped:
-                break
+                return ""
             except ConditionFailed:
                 return "" if self.stop.is_set() else REPLACED_REASON  # release may have deleted the key
             except Error as error:
                 failure = f": {error}"
-                delay = min(self.ttl / 60, MAX_PROGRESS_LIMIT / 10)
+                if not self.stop.sleep(min(self.ttl / 60, MAX_PROGRESS_LIMIT / 10)):
+                    return ""
                 continue
 
             if self.time_until(LOST_FRACTION) > 0:  # a late renewal must not revive a lock that is already considered lost
                 self._renewed_at = sent
-            failure = ""
-            delay = self.time_until(RENEW_FRACTION)
-        return ""
+                return ""
+        return "the key was not renewed in time" + failure
 
     def remove(self, deadline: float) -> bool:
         """Deletes the key if we still own it, and returns whether we owned it.

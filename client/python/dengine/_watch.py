@@ -23,10 +23,12 @@ class Watch(Iterator[_T]):
     the read. When used in a with statement, it is closed on exit.
     """
 
-    def __init__(self, cluster: Cluster, prefix: bytes, make_result: Callable[[dict[str, Item], list[Item]], _T]):
+    def __init__(self, cluster: Cluster, prefix: bytes, make_result: Callable[[dict[str, Item], list[Item]], _T],
+                 only_key: str | None = None):
         self._cluster = cluster
         self._prefix = prefix
         self._make_result = make_result  # builds the value to yield from all items and the changed ones
+        self._only_key = only_key  # if set, the prefix's other keys are ignored
         self._items: dict[str, Item] = {}
         self._since = ""  # position to resume from; if empty, all keys are read
         self._first = True
@@ -48,9 +50,9 @@ class Watch(Iterator[_T]):
 
     def __next__(self) -> _T:
         while polled := self._poll():
-            result = self._advance(*polled)
-            if result is not None:
-                return result
+            changed = self._advance(*polled)
+            if changed is not None:
+                return self._hand_over(changed)
         raise StopIteration
 
     def _poll(self) -> tuple[dict[str, Item], str] | None:
@@ -75,14 +77,14 @@ class Watch(Iterator[_T]):
                 self._stop.sleep(_RESYNC_DELAY)
         return None
 
-    def _advance(self, updates: dict[str, Item], since: str) -> _T | None:
-        """Applies the result of a poll. Returns the value to yield, or None if there is nothing new."""
+    def _advance(self, updates: dict[str, Item], since: str) -> list[Item] | None:
+        """Applies the result of a poll. Returns the changed items, or None if there is nothing new."""
         changed = self._apply(updates)
         self._since = since
         self._poll_unfinished = False
-        if not changed and not self._first:
-            return None
+        return changed if changed or self._first else None
 
+    def _hand_over(self, changed: list[Item]) -> _T:
         self._first = False
         return self._make_result(self._items, changed)
 
@@ -106,7 +108,8 @@ class Watch(Iterator[_T]):
 
     def _apply(self, updates: dict[str, Item]) -> list[Item]:
         """Applies updates to the local copy and returns those that changed it, sorted by key."""
-        changed = [item for key, item in updates.items() if item != self._items.get(key, Item(key, b"", 0))]
+        changed = [item for key, item in updates.items()
+                   if self._only_key in (None, key) and item != self._items.get(key, Item(key, b"", 0))]
         changed.sort(key=lambda item: to_bytes(item.key))
         for item in changed:
             if item.etag:

@@ -37,7 +37,7 @@ from ._stop import caller
 from ._threads import Pool, clean_up, unlimited
 from ._values import UNCONDITIONAL, Data, Duration, Item, encode_range, to_bytes, to_limit, to_seconds, to_timeout
 
-__all__ = ["Client", "Lock", "Watch"]
+__all__ = ["Client", "Lock", "Registration", "Watch"]
 
 _MAX_CONCURRENT_CALLS = 64  # each needs a thread and a connection
 _MIN_TIME_FRACTION = 0.1  # a queued call is not sent with less of its timeout left than this
@@ -137,7 +137,7 @@ class Client:
         return Watch(self._db.changes(prefix))
 
     @contextlib.asynccontextmanager
-    async def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None) -> AsyncIterator[Lock]:
+    async def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None, value: Data = "") -> AsyncIterator[Lock]:
         """Holds the named lock for the duration of an async with statement. It also excludes other tasks."""
         seconds = math.inf if wait is None else to_seconds(wait, "wait")
         gate = self._gates.setdefault((asyncio.get_running_loop(), to_bytes(name, "name")), asyncio.Lock())
@@ -146,14 +146,22 @@ class Client:
             # Tasks wait for the cluster one at a time, or they could use up the threads and files that the holder
             # needs. One that runs out of time before its turn still tries once.
             async with _take_turn(gate, seconds) as remaining:
-                lock = await stack.enter_async_context(_hold(lambda: self._db.lock(name, ttl, remaining)))
+                lock = await stack.enter_async_context(_hold(lambda: self._db.lock(name, ttl, remaining, value)))
             yield Lock(lock)
 
+    async def holder(self, name: Data) -> Item | None:
+        """Returns the named lock's current holder, or None if the lock is free."""
+        return await self._run(lambda: self._db.holder(name))
+
+    def watch_holder(self, name: Data) -> Watch[Item | None]:
+        """Like watch(), but yields what holder() returns, first immediately and then whenever it changes."""
+        return Watch(self._db.watch_holder(name))
+
     @contextlib.asynccontextmanager
-    async def register(self, key: Data, value: Data, ttl: Duration = 10) -> AsyncIterator[None]:
+    async def register(self, key: Data, value: Data, ttl: Duration = 10) -> AsyncIterator[Registration]:
         """Keeps a key alive for the duration of an async with statement."""
-        async with _hold(lambda: self._db.register(key, value, ttl)):
-            yield
+        async with _hold(lambda: self._db.register(key, value, ttl)) as registration:
+            yield Registration(registration)
 
 
 class Watch(AsyncIterator[_T]):
@@ -179,9 +187,9 @@ class Watch(AsyncIterator[_T]):
 
     async def __anext__(self) -> _T:
         while polled := await unlimited.submit(self._watch._poll).result():
-            result = self._watch._advance(*polled)
-            if result is not None:
-                return result
+            changed = self._watch._advance(*polled)
+            if changed is not None:
+                return self._watch._hand_over(changed)
         raise StopAsyncIteration
 
 
@@ -197,6 +205,18 @@ class Lock:
     def lost(self) -> bool:
         """True if the key changed or went unrenewed for 80% of its TTL. Long jobs should check this periodically."""
         return self._lock.lost
+
+
+class Registration:
+    """A key that Client.register keeps alive."""
+
+    def __init__(self, registration: _lock.Registration):
+        self._registration = registration
+
+    async def set(self, value: Data) -> None:
+        """Changes the key's value, like dengine.Registration.set. Cancelling the call does not undo it."""
+        update = self._registration._submit(value)  # in a thread, a later call could overtake this one
+        await unlimited.submit(lambda: self._registration._wait_for(update)).result()
 
 
 @contextlib.asynccontextmanager

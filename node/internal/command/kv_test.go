@@ -118,6 +118,7 @@ func TestKVAndLockCommandsWorkAgainstRunningCluster(t *testing.T) {
 		"the status is true if the output fails":           testFailedOutput,
 
 		"lock is exclusive":                            testLockIsExclusive,
+		"holder reports the lock's value":              testHolder,
 		"lock kills the command when partitioned":      testLockHolderPartitioned,
 		"lock stops the command when the key is taken": testLockKeyOverwritten,
 		"lock stops the command on a signal":           testLockSignals,

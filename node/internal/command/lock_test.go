@@ -29,6 +29,30 @@ func testLockIsExclusive(t *testing.T, c *nodetest.Cluster) {
 	second.wantExit(0, "--ttl -h\n")
 }
 
+func testHolder(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "holder", "leader").wantExit(2, "")
+	start(t, c.URL, "lock", "--value", strings.Repeat("x", 257), "leader", "--", "echo", "ran").wantExit(1, "")
+
+	watch := start(t, c.URL, "holder", "--watch", "leader")
+	wantLine := func(want string) {
+		t.Helper()
+		if got := watch.line(); got != want {
+			t.Fatalf("holder --watch printed %q, want %q", got, want)
+		}
+	}
+
+	wantLine("")
+	for value, line := range map[string]string{"10.0.0.1:80": "10.0.0.1:80", "": `""`, "a\nb": `"a\nb"`} {
+		holder := start(t, c.URL, "lock", "--value", value, "leader", "--", "cat")
+		wantLine(line)
+		start(t, c.URL, "holder", "leader").wantExit(0, line+"\n")
+
+		holder.stdin.Close()
+		holder.wantExit(0, "")
+		wantLine("")
+	}
+}
+
 // A holder that stops receiving responses kills its command within the TTL, even if the command
 // ignores SIGTERM.
 func testLockHolderPartitioned(t *testing.T, c *nodetest.Cluster) {
