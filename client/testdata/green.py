@@ -58,6 +58,31 @@ with socket.create_server(("127.0.0.1", 0)) as hung:
             break
     assert item, "the client did not switch away from the hung server"
 
+# A watch yields to other threads, and a forked process takes no events from its stream.
+dengine._watch._QUICK_TURN = dengine._feed._MAX_UNREAD_TIME = dengine._feed._MIN_FIRST_EVENT_LIMIT = 60
+dengine._watch.Cluster = type("NoWrites", (), {"last_write": 0})  # as if another process wrote
+watch = db.changes(prefix + "w/")
+seen: list[str] = []
+follower = threading.Thread(target=lambda: seen.extend(item.key for changed in watch for item in changed))
+follower.start()
+while not watch._feed._streams_work:
+    time.sleep(0.01)
+
+keys = [f"{prefix}w/{i}" for i in range(5)]
+child = os.fork()
+if child == 0:
+    for key in keys:
+        db.put(key, "")
+        time.sleep(0.05)
+    os._exit(0)
+os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)  # blocks all threads, so that only the child could read the stream
+db.put(prefix + "w/last", "")
+while prefix + "w/last" not in seen:
+    time.sleep(0.01)
+assert seen[:-1] == keys, f"the watch saw {seen}, want {keys} first"
+watch.close()
+follower.join()
+
 # A forked process does not keep its parent's lock alive.
 parent = os.fork()
 if parent == 0:

@@ -1,10 +1,13 @@
-"""Follows live settings in a background thread. See docs/guides/recipes.md."""
+"""Follows live settings in a background thread, and reports whether they are current. See docs/guides/recipes.md."""
 
 import logging
 import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import dengine
+
+MAX_AGE = 30  # seconds; long enough for a failover
 
 
 class Flags:
@@ -30,12 +33,25 @@ class Flags:
         item = self._items.get("flags/" + name)
         return item.text if item else default
 
+    def is_current(self) -> bool:
+        """Returns False until the first state arrives, and once the cluster has not confirmed it for MAX_AGE."""
+        return time.time() - self._watch.confirmed < MAX_AGE
+
     def close(self) -> None:
         self._watch.close()
         self._thread.join()
 
 
+class HealthCheck(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        is_current = flags.is_current()
+        self.send_response(200 if is_current else 503)
+        self.end_headers()
+        self.wfile.write(b"the flags are current\n" if is_current else b"the flags may be out of date\n")
+
+
 flags = Flags(dengine.Client())
+threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 8001), HealthCheck).serve_forever, daemon=True).start()
 try:
     while True:
         print("checkout is", flags.get("checkout", "off"), flush=True)

@@ -49,6 +49,7 @@ func TestDocumentedRecipesSurviveFailover(t *testing.T) {
 	doc := openDocument(t, "docs/guides/recipes.md")
 	adapt := strings.NewReplacer(
 		"8000", strconv.Itoa(8087+doc.offset), // shop.py's port
+		"8001", strconv.Itoa(8086+doc.offset), // flags.py's
 		// If the cluster breaks, the cron job must not wait an hour for its lock.
 		"--wait 1h", "--wait 1m",
 		"wait=3600", "wait=60",
@@ -124,6 +125,7 @@ func TestDocumentedWatchesResumeAfterRejection(t *testing.T) {
 
 	adapt := strings.NewReplacer(
 		"8000", "0", // shop.py's port
+		"8001", "0", // flags.py's
 		// The README's programs would exit immediately.
 		`print("serve requests here, which read", flags)`, "thread.join()",
 		`print(await db.add("visits"))`, "await follower",

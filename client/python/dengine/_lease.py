@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import sys
 import time
 from typing import Any, Mapping
 
 from ._cluster import DEFAULT_TIMEOUT, MAX_PROGRESS_LIMIT, Cluster, Limits, OutageLog, Streak, UninterpretableResponse
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
-from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible
+from ._stop import NEVER, ProcessStop, Stop, Stopped, uninterruptible, uptime
 from ._values import OVERDUE_TTL, Data, Duration, Item, encode_txn, to_bytes, to_item, to_key, to_seconds
 from ._writes import close_abandoned
 
@@ -27,15 +26,6 @@ _OUTAGE_BACKOFF = 0.25  # delay before retrying a lock during an outage
 _MAX_YIELD = 0.25  # the longest that a client leaves a free lock to others
 _YIELD_BACKOFF = 0.004  # the initial delay before it checks on them
 _MAX_STREAK = 1.0  # how long a client may keep reacquiring a lock without going through its queue
-
-
-def _uptime() -> float:
-    """Like time.monotonic, but keeps running while the machine is suspended, as the key's TTL does."""
-    if sys.platform == "linux":
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
-    if sys.platform == "darwin":
-        return time.clock_gettime(time.CLOCK_MONOTONIC)
-    return time.monotonic()
 
 
 class Lease:
@@ -56,7 +46,7 @@ class Lease:
         self._cluster = cluster
         self._value = to_bytes(value, "value")
         self._in_doubt = False  # a later put may have changed the ETag
-        self._renewed_at = 0.0  # the _uptime when the last acknowledged put or renewal was first sent
+        self._renewed_at = 0.0  # the uptime when the last acknowledged put or renewal was first sent
         self._ticket = 0  # the first ETag that acquire saw on the key, which is its place in the queue
         self._claim = 0.0  # how long acquire needs to write the key; zero until it has lost a race
         self._streak_start = 0.0  # when the streak that this lock is part of began
@@ -70,7 +60,7 @@ class Lease:
 
     def time_until(self, fraction: float) -> float:
         """Returns the number of seconds until the given fraction of the TTL has elapsed."""
-        return self._renewed_at + self.ttl * fraction - _uptime()
+        return self._renewed_at + self.ttl * fraction - uptime()
 
     def cleanup_deadline(self) -> float:
         """Returns the deadline for deleting the key, starting from now."""
@@ -133,7 +123,7 @@ class Lease:
         # Renewals and releases must not depend on closing, which a full deduplication table can prevent.
         close_abandoned(self._cluster, to_bytes(self.key), self._limits(deadline))
 
-        sent = _uptime()
+        sent = uptime()
         was_in_doubt = self._in_doubt
         self._in_doubt = True
 
@@ -279,7 +269,7 @@ class Lease:
 
     def _touch(self, deadline: float, stop: Stop) -> float:
         """Resets the TTL if the key still has our ETag. Returns the earliest time at which the new TTL can have started."""
-        sent = _uptime()
+        sent = uptime()
         self._write({"touch": self.key, "ttl": self.ttl}, self.etag, deadline, stop)
         return sent
 

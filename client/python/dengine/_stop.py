@@ -5,9 +5,19 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import sys
 import threading
 import time
 from typing import Callable, Iterator
+
+
+def uptime() -> float:
+    """Like time.monotonic, but keeps running while the machine is suspended, as the cluster's clocks do."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
 
 
 class Stopped(Exception):

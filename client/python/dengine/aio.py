@@ -165,7 +165,7 @@ class Client:
 
 
 class Watch(AsyncIterator[_T]):
-    """The iterator returned by Client.watch and Client.changes. It runs until it is closed.
+    """The iterator returned by Client.watch, changes and watch_holder. It runs until it is closed.
 
     If a task is cancelled while it waits for the next value, for example by a timeout, no change is lost and
     the iteration can continue. The dict that Client.watch yields is only updated on the event loop, so other
@@ -174,6 +174,11 @@ class Watch(AsyncIterator[_T]):
 
     def __init__(self, watch: _watch.Watch[_T]):
         self._watch = watch
+
+    @property
+    def confirmed(self) -> float:
+        """The time.time() at which the last state was known to be current. See dengine.Watch.confirmed."""
+        return self._watch.confirmed
 
     def close(self) -> None:
         """Stops the iteration within a quarter of a second. It does not block."""
@@ -186,8 +191,8 @@ class Watch(AsyncIterator[_T]):
         self.close()
 
     async def __anext__(self) -> _T:
-        while polled := await unlimited.submit(self._watch._poll).result():
-            changed = self._watch._advance(*polled)
+        while received := await unlimited.submit(self._watch._prepare_read()).result():
+            changed = self._watch._advance(received)
             if changed is not None:
                 return self._watch._hand_over(changed)
         raise StopAsyncIteration
