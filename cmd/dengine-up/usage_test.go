@@ -282,3 +282,13 @@ func TestPytestFixtureFromDocsSupportsConcurrentRuns(t *testing.T) {
 	s.run(0, "python3 -m pytest test_db.py & python3 -m pytest test_db.py; code=$?; wait $! && exit $code")
 	s.expect(1, "dengine-up status", "no dengine-up is running")
 }
+
+func TestPrintedAddressWorksWithToken(t *testing.T) {
+	t.Parallel()
+	s := newSession(t)
+	s.run(0, "dengine-node token shop read: write: >tokens 2>secret")
+
+	start := fmt.Sprint("dengine-up --detach --nodes 1 --lb none --node-arg=--tokens=tokens --port-offset ", harness.LauncherOffset(t))
+	export := s.expect(0, start, `export DENGINE_URL=.*`)
+	s.run(0, export+"; DENGINE_TOKEN=$(grep -o 'dng_[^ ]*' secret | head -1) dengine-node kv put colour blue")
+}

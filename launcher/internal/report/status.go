@@ -71,6 +71,7 @@ type Status struct {
 	// Certs is the directory containing the ca.crt that clients should trust. It is empty if TLS is
 	// disabled.
 	Certs   string `json:"certs,omitempty"`
+	Tokens  bool   `json:"tokens,omitempty"`  // the nodes have a tokens file
 	Command string `json:"command,omitempty"` // value of --node-cmd, if any
 	Socket  string `json:"socket,omitempty"`  // absolute path of the symlink created by --socket, if any
 	Faults  bool   `json:"faults,omitempty"`  // the cluster was started with --faults

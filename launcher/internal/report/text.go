@@ -175,6 +175,9 @@ func clientEnv(s *Status) string {
 	if url == "127.0.0.1:8080" {
 		return ""
 	}
+	if s.Tokens { // a client with a token and no certificates requires the scheme
+		url = "http://" + strings.ReplaceAll(url, ",", ",http://")
+	}
 	return "DENGINE_URL=" + url
 }
 
