@@ -42,7 +42,8 @@ func (h *history) resetBrokenReplica(servers []*harness.Process) {
 	time.Sleep(patience)
 
 	do(h.t, broken.HTTP, "REPLICAOF NO ONE")
-	time.Sleep(2 * noticeTime) // for watchClients to notice any client that goes there
+	time.Sleep(noticeTime)
+	h.mustReach(servers[0], settledPatience)
 
 	do(h.t, broken.HTTP, "CONFIG SET masterauth "+redis.Password)
 	h.follow(broken, servers[0])
