@@ -45,7 +45,7 @@ type Mirror struct {
 type Snapshot struct {
 	// Items holds all keys with the mirror's prefix. It never changes, and must not be modified.
 	Items map[string]Item
-	// Confirmed is as for [Mirror.Confirmed].
+	// Confirmed is when Items was last known to be current, as returned by Mirror.Confirmed.
 	Confirmed time.Time
 	// Changed is closed once the mirror has moved on to another state.
 	Changed <-chan struct{}

@@ -36,7 +36,7 @@ func newHandler(c *cli.Context, input func(map[string]client.Item) string) (*han
 	}
 
 	var err error
-	if h.shell, err = exec.LookPath("/bin/sh"); err != nil {
+	if h.shell, err = exec.LookPath("sh"); err != nil {
 		return nil, fmt.Errorf("--exec needs a shell: %w", err)
 	}
 
