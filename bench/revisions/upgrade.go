@@ -1,6 +1,8 @@
 package main
 
 import (
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -79,6 +81,7 @@ func upgrade(p *harness.Program, base string, withTokens bool, stdout io.Writer)
 		fmt.Fprintf(stdout, "%d keys expired, and the nodes agree at index %d\n", burstGroups*burstGroupKeys, compareReplicas(c))
 	}
 
+	oldFormat := directoryFormat(p, c.Nodes[0].Dir)
 	for _, step := range []struct {
 		node int
 		to   buildDir
@@ -87,6 +90,9 @@ func upgrade(p *harness.Program, base string, withTokens bool, stdout io.Writer)
 		makeLeader(c, n)
 		if code := n.Stop(); code != 0 {
 			p.Errorf("%s exited with code %d, want 0", n.Name, code)
+		}
+		if step.to.name == before.name && directoryFormat(p, n.Dir) != oldFormat {
+			n.SwapData(os.RemoveAll) // the old build would refuse it, so the node has to be replaced
 		}
 		n.UsePrograms(step.to.dir)
 		n.Start()
@@ -152,6 +158,16 @@ func checkTokensAreRequired(c *harness.Cluster) {
 		}
 		return err
 	})
+}
+
+// directoryFormat returns the format of a node's data directory.
+func directoryFormat(p *harness.Program, dir string) int {
+	var identity struct{ Data struct{ Format int } }
+	text, err := os.ReadFile(filepath.Join(dir, "node.json"))
+	if err := errors.Join(err, json.Unmarshal(text, &identity)); err != nil {
+		p.Fatal(err)
+	}
+	return identity.Data.Format
 }
 
 // makeLeader transfers leadership to n.

@@ -38,8 +38,9 @@ func smallValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(
 
 // Sizes of large values.
 const (
-	journaledBytes = 100 << 10 // fills the log's journal quickly
-	largeBytes     = 1 << 20   // bypasses the journal
+	journaledBytes = 28 << 10  // fills the journal's ring quickly
+	mediumBytes    = 100 << 10 // goes to a segment
+	largeBytes     = 1 << 20   // fills segments quickly
 )
 
 // largeValue returns almost size bytes: n followed by small 64-bit integers, which resemble the page

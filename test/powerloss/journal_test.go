@@ -54,7 +54,7 @@ func cutDuringUpgrade(c *cluster) {
 	p := nodes[0]
 	c.cut(nodes...)
 
-	// A node empties its journal when it starts, and on its own, it has nothing more to append.
+	// A node empties its ring when it starts, and on its own, it has nothing more to append.
 	c.start(p)
 	c.waitFor(p.Name+" to load its log", func() bool { return strings.Contains(p.RunLog(), "node is up") && c.report(p).Term > 0 })
 	delete(c.started, p)
@@ -68,7 +68,8 @@ func cutDuringUpgrade(c *cluster) {
 	c.startAndCheck(nodes...)
 }
 
-// convertToFormat5 removes the journal, which must be empty, from a data directory.
+// convertToFormat5 removes the ring, which must be empty, from a data directory. It leaves any segments,
+// since the log may refer to them.
 func convertToFormat5(dir string) error {
 	path := filepath.Join(dir, "node.json")
 	text, err := os.ReadFile(path)
@@ -81,7 +82,7 @@ func convertToFormat5(dir string) error {
 		return err
 	}
 
-	identity := bytes.Replace(compact.Bytes(), []byte(`"format":6`), []byte(`"format":5`), 1)
+	identity := bytes.Replace(compact.Bytes(), []byte(`"format":7`), []byte(`"format":5`), 1)
 	text = fmt.Appendf(nil, `{"crc32c":"%08x","data":%s}`, crc32.Checksum(identity, crc32.MakeTable(crc32.Castagnoli)), identity)
 	return errors.Join(durable.WriteFile(path, text, 0o600), os.Remove(filepath.Join(dir, "log.journal")), durable.SyncDir(dir))
 }

@@ -61,9 +61,10 @@ var defaultPlans = []testPlan{
 	{true, []string{"append", "election", "slow leader", "conflict"}},
 	{false, []string{"large append", "file growth", "install snapshot", "recover"}},
 	{true, []string{"compaction", "failed checkpoint", "kill", "restore"}},
-	{false, []string{"snapshot", "start", "new member", "online restore"}},
-	{false, []string{"space release", "space reuse", "clean stop", "upgrade"}},
+	{false, []string{"snapshot", "segment removal", "start", "new member", "online restore"}},
+	{false, []string{"space release", "space reuse", "segment release", "clean stop", "upgrade"}},
 	{true, []string{"failed append", "kill in append", "checkpoint", "journal wrap", "truncation"}},
+	{true, []string{"new segment", "medium append", "kill in large append", "failed large append"}},
 }
 
 func (plan testPlan) run(t *testing.T, seed uint64, tally *tally) {

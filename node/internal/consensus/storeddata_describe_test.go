@@ -2,6 +2,7 @@ package consensus_test
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -206,7 +207,7 @@ func show(v any) string {
 		slices.Sort(parts)
 	case reflect.Slice:
 		if b, ok := v.([]byte); ok {
-			return fmt.Sprintf("%+q", b)
+			return show(string(b))
 		}
 		for _, element := range value.Seq2() {
 			parts = append(parts, show(element.Interface()))
@@ -214,6 +215,9 @@ func show(v any) string {
 	case reflect.Array:
 		return fmt.Sprintf("%x", v)
 	case reflect.String:
+		if value.Len() > 1024 {
+			return fmt.Sprintf("%d bytes with SHA-256 %x", value.Len(), sha256.Sum256([]byte(value.String())))
+		}
 		return fmt.Sprintf("%+q", v)
 	default:
 		return fmt.Sprint(v)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,6 +34,7 @@ func writeStoredData(t *testing.T, base string) {
 	c.waitForMember(3, false)
 	c.makeLeader(0)
 	c.commitEveryOperation("before/", 1)
+	c.putLargeValues("before/")
 	c.WaitForSameState()
 	failOn(t, c.Nodes[1].Group.TakeSnapshot())
 
@@ -40,6 +42,7 @@ func writeStoredData(t *testing.T, base string) {
 	c.remove(3, c.Leader())
 	c.Stop(3)
 	c.commitEveryOperation("after/", 2)
+	c.putLargeValues("after/")
 	c.WaitForSameState()
 	dir := t.TempDir()
 	failOn(t, os.WriteFile(filepath.Join(dir, storedBinary), c.backup(1), 0o600))
@@ -55,6 +58,7 @@ func writeStoredData(t *testing.T, base string) {
 
 	c.Start(0)
 	c.Put(c.Leader(), "recovered", "yes")
+	c.putLargeValues("recovered/")
 	c.Start(1)
 	harness.Eventually(t, "n2 to be fenced", func() error {
 		_, err := os.Stat(filepath.Join(c.Configs[1].DataDir, "succeeded.json"))
@@ -73,6 +77,16 @@ func writeStoredData(t *testing.T, base string) {
 	failOn(t, errors.Join(w.AddFS(os.DirFS(dir)), w.Close()))
 	failOn(t, os.WriteFile(base+".txt", []byte(describeStoredData(t, dir)), 0o644))
 	failOn(t, os.WriteFile(base+".zip", archive.Bytes(), 0o644))
+}
+
+// putLargeValues writes a value that is too large for the journal's ring, and then one that format 6 would
+// still have put there.
+func (c *cluster) putLargeValues(prefix string) {
+	c.T.Helper()
+	for _, size := range []int{300_000, 100_000} {
+		key := fmt.Sprint(prefix, "large/", size)
+		c.Put(c.Leader(), key, strings.Repeat(key, size/len(key)))
+	}
 }
 
 // commitEveryOperation commits each kind of command, condition, change and deduplication ID, on keys

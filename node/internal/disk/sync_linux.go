@@ -20,6 +20,31 @@ func SyncData(f *os.File) error {
 	}
 }
 
+// WriteAllAt writes pieces to f one after another, starting at offset, without joining them in memory.
+// It may modify the slice, but not the pieces' contents.
+func WriteAllAt(f *os.File, pieces [][]byte, offset int64) error {
+	const maxPieces = 1024 // IOV_MAX
+	for len(pieces) > 0 {
+		n, err := unix.Pwritev(int(f.Fd()), pieces[:min(len(pieces), maxPieces)], offset)
+		if err == unix.EINTR {
+			continue
+		}
+		if err != nil {
+			return &os.PathError{Op: "write", Path: f.Name(), Err: err}
+		}
+
+		offset += int64(n)
+		for len(pieces) > 0 && n >= len(pieces[0]) {
+			n -= len(pieces[0])
+			pieces = pieces[1:]
+		}
+		if n > 0 {
+			pieces[0] = pieces[0][n:]
+		}
+	}
+	return nil
+}
+
 // WriteOut blocks until f's data has been sent to the disk, although it may still be in the disk's
 // write cache. Unlike fsync, it does not force a journal commit, which would delay the log's
 // fsyncs.

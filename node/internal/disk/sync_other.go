@@ -5,10 +5,17 @@ package disk
 import (
 	"errors"
 	"os"
+	"slices"
 )
 
 // SyncData flushes f's data to disk.
 func SyncData(f *os.File) error { return f.Sync() }
+
+// WriteAllAt writes pieces to f one after another, starting at offset.
+func WriteAllAt(f *os.File, pieces [][]byte, offset int64) error {
+	_, err := f.WriteAt(slices.Concat(pieces...), offset)
+	return err
+}
 
 // WriteOut is the same as SyncData on this platform.
 func WriteOut(f *os.File) error { return f.Sync() }

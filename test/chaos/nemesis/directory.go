@@ -222,11 +222,11 @@ func copyFile(from, to string) (err error) {
 	}
 }
 
-// filesOfKind returns the files in a data directory that store the given kind of data. For
-// snapshots, only the newest is included.
+// filesOfKind returns the files in a data directory that store the given kind of data. Of
+// snapshots and segments, only the newest is included.
 func filesOfKind(dir, kind string) ([]string, error) {
 	patterns := map[string][]string{
-		"log":      {"raft.db", "log.journal", "log.end"},
+		"log":      {"raft.db", "log.journal", "log.end", "log.segments/*"},
 		"vote":     {"votes"},
 		"snapshot": {"snapshots/*/state.bin", "snapshots/*/meta.json"},
 		"identity": {"node.json", "starts.json"},
@@ -238,7 +238,7 @@ func filesOfKind(dir, kind string) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if kind == "snapshot" && len(found) > 0 {
+		if len(found) > 0 {
 			found = found[len(found)-1:]
 		}
 		out = append(out, found...)

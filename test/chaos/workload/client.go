@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/internal/loadgen/noretry"
@@ -71,13 +72,23 @@ func (c *client) newValue() string {
 	return fmt.Sprintf("%d.%d", c.id, c.valueSeq)
 }
 
+// A value that ends in largeMark is stored with largePadding after it, which takes it to one of the log's
+// segments. The history leaves the padding out.
+const largeMark = "+"
+
+var largePadding = strings.Repeat("0123456789", 4000)
+
 // oneIn returns true with probability 1/n.
 func (c *client) oneIn(n int) bool { return c.rng.IntN(n) == 0 }
 
 // send sends the request for o without retrying, and sets o's call and return times.
 func (c *client) send(o *history.Op, target *endpoint, method, path string, headers ...string) (noretry.Response, error) {
 	o.Workload, o.Client, o.Target, o.Call = c.workload, c.id, target.name, c.Now()
-	resp, err := c.do(target, method, path, o.Value, headers...)
+	body := o.Value
+	if strings.HasSuffix(body, largeMark) {
+		body += largePadding
+	}
+	resp, err := c.do(target, method, path, body, headers...)
 	o.Return = c.Now()
 	return resp, err
 }
@@ -89,6 +100,11 @@ func (c *client) get(target *endpoint, key, query string) (history.Op, bool) {
 	switch {
 	case err == nil && resp.OK():
 		o.Value, o.ETag, o.Writes = string(resp.Body), resp.ETag, resp.Writes
+		if value, ok := strings.CutSuffix(o.Value, largePadding); ok {
+			o.Value = value
+		} else if strings.HasSuffix(o.Value, largeMark) {
+			o.Value += " without its padding"
+		}
 	case err == nil && resp.Code() == "key_not_found":
 	default:
 		c.recordFailure(o, resp, err)

@@ -21,6 +21,9 @@ type registerClient struct {
 // The mix of operations. The remainder are CAS operations.
 const readPercent, putPercent, deletePercent = 55, 25, 6
 
+// largeOneIn sets how often a put has a large value.
+const largeOneIn = 20
+
 func (w registers) newAction(c *client) func() { return (&registerClient{client: c, w: w}).act }
 
 func (w registers) finalReads() (keys, prefixes []string) { return w.keys(w.profile.Registers), nil }
@@ -32,7 +35,11 @@ func (c *registerClient) act() {
 	case n < readPercent:
 		c.read(key)
 	case n < readPercent+putPercent:
-		c.write(history.Op{Key: key, Kind: history.Put, Value: c.newValue()})
+		value := c.newValue()
+		if c.oneIn(largeOneIn) {
+			value += largeMark
+		}
+		c.write(history.Op{Key: key, Kind: history.Put, Value: value})
 	case n < readPercent+putPercent+deletePercent:
 		c.write(history.Op{Key: key, Kind: history.Delete})
 	case c.lastOp.Key == "":

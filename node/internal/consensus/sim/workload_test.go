@@ -104,6 +104,9 @@ func (c *client) value(tag uint64) []byte {
 	padding := 0
 	if c.oneIn(8) {
 		padding = 2 * mtu
+		if tag%8 == 0 {
+			padding = 33 << 10 // goes to one of the log's segments
+		}
 	}
 	return taggedValue(tag, padding)
 }

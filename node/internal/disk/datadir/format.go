@@ -8,22 +8,22 @@ import (
 )
 
 // Format versions of the entire directory. It has identityFormat until its log first gets a journal,
-// and journalFormat from then on.
+// and journalFormat from then on. In format 6, the journal has no segments.
 const (
 	identityFormat = 5
-	journalFormat  = 6
+	journalFormat  = 7
 )
 
 // logStore identifies raft-boltdb in the identity file.
 const logStore = "bolt"
 
 // Journaled reports whether the log's journal may hold entries.
-func (i Identity) Journaled() bool { return i.Format == journalFormat }
+func (i Identity) Journaled() bool { return i.Format > identityFormat }
 
-// MarkJournaled records that the log's journal may hold entries, and waits for the result to reach
-// the disk.
+// MarkJournaled records that the log's journal may hold entries, including in segments, and waits for
+// the result and the directory's other entries to reach the disk.
 func (d *Dir) MarkJournaled() error {
-	if d.Identity().Journaled() {
+	if d.Identity().Format == journalFormat {
 		return durable.SyncDir(d.Path) // the run that set the format may have been killed before this
 	}
 	return d.Update(func(i *Identity) { i.Format = journalFormat })
@@ -40,7 +40,7 @@ func checkFormat(dir string) error {
 		}
 
 		if id.Format < identityFormat || id.Format > journalFormat || id.LogStore != logStore {
-			return fmt.Errorf("data directory %s has format %d and log store %q, but this version needs format %d or %d and %q, "+
+			return fmt.Errorf("data directory %s has format %d and log store %q, but this version needs format %d to %d and %q, "+
 				`so it was left unchanged; run the version that wrote it, or move the data with that version's `+
 				`"dengine-node backup --format json" and this version's "dengine-node restore"; see docs/reference/compatibility.md`,
 				dir, id.Format, id.LogStore, identityFormat, journalFormat, logStore)

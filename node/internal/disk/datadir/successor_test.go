@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"errors"
 	"os"
 	"testing"
 	"time"
@@ -29,7 +30,7 @@ func TestSuccessorArchivesJournal(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
-	if err := os.WriteFile(d.File(JournalFile), nil, 0o600); err != nil {
+	if err := errors.Join(os.WriteFile(d.File(JournalFile), nil, 0o600), os.Mkdir(d.File(SegmentsDir), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 
@@ -37,7 +38,9 @@ func TestSuccessorArchivesJournal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(d.File(archivePrefix + cluster[:8] + "/" + JournalFile)); err != nil {
-		t.Errorf("the journal was not archived: %v", err)
+	for _, name := range []string{JournalFile, SegmentsDir} {
+		if _, err := os.Stat(d.File(archivePrefix + cluster[:8] + "/" + name)); err != nil {
+			t.Errorf("%s was not archived: %v", name, err)
+		}
 	}
 }

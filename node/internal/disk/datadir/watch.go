@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -63,7 +64,7 @@ func (d *Dir) Watch() (*Watch, error) {
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	for delay := watchInterval; clock.Sleep(ctx, delay); {
 		result := make(chan error, 1)
-		go func() { result <- w.check(files()) }() // may outlive ctx if the disk is stalled
+		go func() { result <- w.check(files) }() // may outlive ctx if the disk is stalled
 		var err error
 		select {
 		case <-ctx.Done():
@@ -87,16 +88,20 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 
 // check returns an error if a file is missing or has been replaced. It ignores errors that do not
 // imply data loss, such as permission errors or running out of memory.
-func (w *Watch) check(files []File) error {
+func (w *Watch) check(list func() []File) error {
 	required := []File{{Name: lockFile, InPlace: true}, {Name: identityFile}}
 	seen := map[string]os.FileInfo{}
-	for _, f := range append(required, files...) {
+	files := func() []File { return slices.Concat(required, list()) }
+	for _, f := range files() {
 		path := filepath.Join(w.path, f.Name)
 		prev, listed := w.seen[f.Name]
 		info, err := os.Stat(path)
 		switch {
 		case isFileGone(err) && (listed || !f.MayBeNew):
-			return err
+			// A busy log removes segments all the time, so this one may no longer be needed.
+			if slices.ContainsFunc(files(), func(now File) bool { return now.Name == f.Name }) {
+				return err
+			}
 		case err != nil:
 			info = prev
 		case f.InPlace && prev != nil && !os.SameFile(prev, info):

@@ -70,7 +70,7 @@ func (l *Log) setEpoch(e epoch) error {
 	l.epoch, l.hasRecords = e, false
 	logs, end := l.tail.peek()
 	l.tail.drop(len(logs), end)
-	return nil
+	return l.closeSegment()
 }
 
 // endEpoch discards the journal's entries, and makes the next record start a new epoch. The caller
@@ -87,40 +87,6 @@ func (l *Log) endEpoch() error {
 	return l.transact(opEpoch, func() error { return l.setEpoch(noEpoch) })
 }
 
-// replayJournal loads the entries that only the journal holds into memory. It writes nothing.
-func (l *Log) replayJournal() error {
-	if err := l.loadEpoch(); err != nil || l.epoch == noEpoch {
-		return err
-	}
-	last, err := l.LastIndex()
-	if err != nil {
-		return err
-	}
-
-	path := l.dir.File(journalFileName)
-	journaled := l.dir.Identity().Journaled()
-	journal, err := readJournal(path)
-	if errors.Is(err, os.ErrNotExist) && !journaled { // StartJournal was interrupted, so there were no records
-		return nil
-	}
-	if err != nil {
-		return datadir.Unreadable(l.dir.Path, path, err)
-	}
-	logs, err := replay(journal, l.epoch, last)
-	if err != nil {
-		return datadir.Damaged(l.dir.Path, l.paths(), err)
-	}
-	if len(logs) == 0 {
-		return nil
-	}
-
-	if !journaled { // node.json is an older copy
-		return datadir.Damaged(l.dir.Path, path, errors.New("it holds entries, but the format in node.json says that it is empty"))
-	}
-	l.tail.add(logs, recordBytes(logs))
-	return nil
-}
-
 // StartJournal makes later appends use the journal. If there is none yet, and creating it would leave
 // less than reserve bytes free, the error is ENOSPC and the log works without it. Call it once, after
 // the log has been verified.
@@ -133,6 +99,10 @@ func (l *Log) StartJournal(reserve uint64) error {
 	f, err := openJournal(l.dir.File(journalFileName), reserve)
 	if err != nil {
 		return err
+	}
+	// MarkJournaled syncs the new name.
+	if err := os.Mkdir(l.segments.dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+		return errors.Join(err, f.Close())
 	}
 	if err := l.checkpoint(); err != nil {
 		return errors.Join(err, f.Close())
@@ -147,6 +117,7 @@ func (l *Log) StartJournal(reserve uint64) error {
 	l.journal = f
 	l.tail.open.Store(true)
 	l.startBackgroundWrites()
+	notify(l.removalDue)
 	return nil
 }
 
@@ -158,5 +129,5 @@ func (l *Log) closeJournal() error {
 	}
 	l.journal = nil
 	l.tail.open.Store(false)
-	return f.Close()
+	return errors.Join(f.Close(), l.closeSegment())
 }

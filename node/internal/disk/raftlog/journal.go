@@ -2,15 +2,11 @@ package raftlog
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
-	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"syscall"
 	"time"
 
@@ -21,10 +17,10 @@ import (
 
 // This file reads and writes the journal's records. docs/internals/state.md describes their format.
 
-// journalFileName is the journal's file name within the data directory.
+// journalFileName is the ring's file name within the data directory.
 const journalFileName = datadir.JournalFile
 
-// journalBytes is the size of the journal's file.
+// journalBytes is the size of the ring's file.
 const journalBytes = 2 << 20
 
 const (
@@ -37,24 +33,46 @@ const (
 	indexOffset    = lengthOffset + 4
 	entriesOffset  = indexOffset + 8
 
+	// entryDataOffset is where the data starts within an entry.
+	entryDataOffset = 8 + 8 + 1 + 4
 	// entryFixedBytes is the size of an entry in a record, without its data and extensions.
-	entryFixedBytes = 8 + 8 + 1 + 4 + 4
+	entryFixedBytes = entryDataOffset + 4
 )
+
+// A placement says which kind of file holds a record. In a segment, the record's checksum leaves the
+// data to the entries' own checksums, and the data is written without being copied first.
+type placement int
+
+const (
+	inRing placement = iota
+	inSegment
+)
+
+func roundUpToBlock(n int64) int64 { return (n + blockBytes - 1) / blockBytes * blockBytes }
+
+// entryBytes returns the space that an entry takes in a record.
+func entryBytes(entry *raft.Log) int64 {
+	return int64(entryFixedBytes + len(entry.Data) + len(entry.Extensions))
+}
 
 // recordBytes returns the space that a record of logs takes, whose checksums have been added.
 func recordBytes(logs []*raft.Log) int64 {
 	n := int64(entriesOffset)
 	for _, entry := range logs {
-		n += int64(entryFixedBytes + len(entry.Data) + len(entry.Extensions))
+		n += entryBytes(entry)
 	}
-	return (n + blockBytes - 1) / blockBytes * blockBytes
+	return roundUpToBlock(n)
 }
 
-// encodeRecord returns the padded record for logs, which must be consecutive. It reuses buf.
-func encodeRecord(buf []byte, e epoch, logs []*raft.Log) []byte {
-	b := append(buf[:0], e[:]...)
+// encodeRecord returns the padded record for logs, which must be consecutive, as pieces that refer to
+// the entries and to b. It reuses buf for b. A record for the ring is a single piece.
+func encodeRecord(buf []byte, e epoch, logs []*raft.Log, p placement) (b []byte, pieces [][]byte) {
+	b = append(buf[:0], e[:]...)
 	b = append(b, make([]byte, indexOffset-checksumOffset)...) // filled in below
 	b = binary.LittleEndian.AppendUint64(b, logs[0].Index)
+
+	var gaps []int // where each entry's data belongs in b, if it is left out
+	size := int64(entriesOffset)
 	for _, entry := range logs {
 		var appendedAt int64
 		if !entry.AppendedAt.IsZero() {
@@ -63,20 +81,30 @@ func encodeRecord(buf []byte, e epoch, logs []*raft.Log) []byte {
 		b = binary.LittleEndian.AppendUint64(b, entry.Term)
 		b = binary.LittleEndian.AppendUint64(b, uint64(appendedAt))
 		b = append(b, byte(entry.Type))
-		b = appendField(b, entry.Data)
-		b = appendField(b, entry.Extensions)
+		b = binary.LittleEndian.AppendUint32(b, uint32(len(entry.Data)))
+		if p == inSegment {
+			gaps = append(gaps, len(b))
+		} else {
+			b = append(b, entry.Data...)
+		}
+		b = binary.LittleEndian.AppendUint32(b, uint32(len(entry.Extensions)))
+		b = append(b, entry.Extensions...)
+		size += entryBytes(entry)
 	}
 
-	binary.LittleEndian.PutUint32(b[lengthOffset:], uint32(len(b)-indexOffset))
+	binary.LittleEndian.PutUint32(b[lengthOffset:], uint32(size-indexOffset))
 	binary.LittleEndian.PutUint32(b[checksumOffset:], crc32.Checksum(b[lengthOffset:], castagnoli))
-	return append(b, make([]byte, (blockBytes-len(b)%blockBytes)%blockBytes)...)
+	b = append(b, make([]byte, roundUpToBlock(size)-size)...)
+
+	from := 0
+	for i, to := range gaps {
+		pieces = append(pieces, b[from:to], logs[i].Data)
+		from = to
+	}
+	return b, append(pieces, b[from:])
 }
 
-func appendField(b, field []byte) []byte {
-	return append(binary.LittleEndian.AppendUint32(b, uint32(len(field))), field...)
-}
-
-// cutField splits b after a field that appendField wrote. An empty field is returned as nil.
+// cutField splits b after a field that starts with its length. An empty field is returned as nil.
 func cutField(b []byte) (field, rest []byte, ok bool) {
 	if len(b) < 4 {
 		return nil, nil, false
@@ -93,7 +121,7 @@ func cutField(b []byte) (field, rest []byte, ok bool) {
 
 // decodeRecord returns the entries of the record at the start of b, or nil unless there is an intact
 // record with epoch e. The entries refer to b.
-func decodeRecord(b []byte, e epoch) (logs []*raft.Log) {
+func decodeRecord(b []byte, e epoch, p placement) (logs []*raft.Log) {
 	if len(b) < entriesOffset || !bytes.HasPrefix(b, e[:]) {
 		return nil
 	}
@@ -101,77 +129,56 @@ func decodeRecord(b []byte, e epoch) (logs []*raft.Log) {
 	if !ok || len(body) < entriesOffset-indexOffset {
 		return nil
 	}
-	if crc32.Checksum(b[lengthOffset:indexOffset+len(body)], castagnoli) != binary.LittleEndian.Uint32(b[checksumOffset:]) {
-		return nil
-	}
 
+	sum := crc32.Checksum(b[lengthOffset:entriesOffset], castagnoli)
 	index := binary.LittleEndian.Uint64(body)
 	for rest := body[8:]; len(rest) > 0; index++ {
-		if len(rest) < entryFixedBytes {
+		entry := decodeEntry(rest, index)
+		if entry == nil {
 			return nil
 		}
-		entry := &raft.Log{Index: index, Term: binary.LittleEndian.Uint64(rest), Type: raft.LogType(rest[16])}
-		if appendedAt := int64(binary.LittleEndian.Uint64(rest[8:])); appendedAt != 0 {
-			entry.AppendedAt = time.Unix(0, appendedAt).UTC()
-		}
-		if entry.Data, rest, ok = cutField(rest[17:]); !ok {
-			return nil
-		}
-		if entry.Extensions, rest, ok = cutField(rest); !ok {
-			return nil
+
+		n := entryBytes(entry)
+		if p == inRing {
+			sum = crc32.Update(sum, castagnoli, rest[:n])
+		} else {
+			if verifyChecksum(index, new(*entry), checksumTag) != nil {
+				return nil
+			}
+			sum = crc32.Update(sum, castagnoli, rest[:entryDataOffset])
+			sum = crc32.Update(sum, castagnoli, rest[entryDataOffset+len(entry.Data):n])
 		}
 		logs = append(logs, entry)
+		rest = rest[n:]
+	}
+
+	if sum != binary.LittleEndian.Uint32(b[checksumOffset:]) {
+		return nil
 	}
 	return logs
 }
 
-// replay returns the entries after index last in the journal's records with epoch e. It returns an
-// error unless they follow that index without a gap.
-func replay(journal []byte, e epoch, last uint64) (logs []*raft.Log, err error) {
-	var records [][]*raft.Log
-	for at := 0; at < len(journal); at += blockBytes {
-		if record := decodeRecord(journal[at:], e); record != nil && record[0].Index > last {
-			records = append(records, record)
-		}
+// decodeEntry returns the entry at the start of b, or nil if b ends within it.
+func decodeEntry(b []byte, index uint64) *raft.Log {
+	if len(b) < entryFixedBytes {
+		return nil
 	}
-	slices.SortFunc(records, func(a, b []*raft.Log) int { return cmp.Compare(a[0].Index, b[0].Index) })
+	entry := &raft.Log{Index: index, Term: binary.LittleEndian.Uint64(b), Type: raft.LogType(b[16])}
+	if appendedAt := int64(binary.LittleEndian.Uint64(b[8:])); appendedAt != 0 {
+		entry.AppendedAt = time.Unix(0, appendedAt).UTC()
+	}
 
-	for _, record := range records {
-		next := last + uint64(len(logs)) + 1
-		if record[0].Index != next {
-			return nil, fmt.Errorf("the log continues with entry %d instead of entry %d", record[0].Index, next)
-		}
-		logs = append(logs, record...)
+	var ok bool
+	if entry.Data, b, ok = cutField(b[17:]); !ok {
+		return nil
 	}
-	return logs, nil
+	if entry.Extensions, _, ok = cutField(b); !ok {
+		return nil
+	}
+	return entry
 }
 
-// readJournal returns what the disk holds of the journal at path. The page cache may hold more, if
-// the node was killed before an fsync or the fsync failed.
-func readJournal(path string) ([]byte, error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close() // nothing was written
-
-	if err := f.Sync(); err != nil {
-		return nil, err
-	}
-	if err := disk.DropCache(f, 0, 0); err != nil {
-		return nil, err
-	}
-
-	b := make([]byte, journalBytes)
-	if n, err := f.ReadAt(b, 0); errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("the file has %d bytes instead of %d", n, journalBytes)
-	} else if err != nil {
-		return nil, err
-	}
-	return b, nil
-}
-
-// openJournal opens the journal at path for writing, and creates it unless it is complete. It
+// openJournal opens the ring at path for writing, and creates it unless it is complete. It
 // returns ENOSPC if that would leave less than reserve bytes free. The file is filled with zeros rather
 // than just allocated, so that an append changes no metadata.
 func openJournal(path string, reserve uint64) (*os.File, error) {

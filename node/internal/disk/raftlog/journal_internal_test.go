@@ -16,11 +16,29 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+func ringRecord(e epoch, logs []*raft.Log) []byte {
+	b, _ := encodeRecord(nil, e, logs, inRing)
+	return b
+}
+
+// replay returns the entries in a ring that continue a log ending at index last.
+func replay(ring []byte, e epoch, last uint64) ([]*raft.Log, error) {
+	var records [][]*raft.Log
+	for _, record := range recordsAfter(last, ring, e, inRing) {
+		records = append(records, record)
+	}
+	logs, err := joinRecords(last, records)
+	if err != nil {
+		return nil, err
+	}
+	return logs, nil
+}
+
 func TestReplayContinuesLogWithCurrentEpoch(t *testing.T) {
 	t.Parallel()
 	current := epoch{1}
-	record := func(from, to uint64) []byte { return encodeRecord(nil, current, entries(from, to)) }
-	stale := func(from, to uint64) []byte { return encodeRecord(nil, epoch{2}, entries(from, to)) }
+	record := func(from, to uint64) []byte { return ringRecord(current, entries(from, to)) }
+	stale := func(from, to uint64) []byte { return ringRecord(epoch{2}, entries(from, to)) }
 	damaged := func(from, to uint64) []byte {
 		b := record(from, to)
 		b[entriesOffset]++
@@ -55,8 +73,12 @@ func TestReplayContinuesLogWithCurrentEpoch(t *testing.T) {
 // Whatever the journal contains, replay must not panic, and must only return entries that are there.
 func FuzzReplay(f *testing.F) {
 	e := epoch{1}
-	f.Add(bytes.TrimRight(encodeRecord(nil, e, entries(1, 3)), "\x00"), uint64(0))
-	f.Add(slices.Concat(encodeRecord(nil, e, entries(7, 7)), encodeRecord(nil, e, entries(5, 6))), uint64(4))
+	f.Add(bytes.TrimRight(ringRecord(e, entries(1, 3)), "\x00"), uint64(0))
+	f.Add(slices.Concat(ringRecord(e, entries(7, 7)), ringRecord(e, entries(5, 6))), uint64(4))
+	entry := entries(1, 1)
+	entry[0].Extensions = withChecksum(entry[0])
+	_, pieces := encodeRecord(nil, e, entry, inSegment)
+	f.Add(bytes.TrimRight(slices.Concat(pieces...), "\x00"), uint64(0))
 
 	f.Fuzz(func(t *testing.T, input []byte, last uint64) {
 		// The fuzzer cannot guess a checksum, so also try its input with a correct one.
@@ -74,8 +96,12 @@ func FuzzReplay(f *testing.F) {
 				}
 			}
 
-			if record := decodeRecord(journal, e); record != nil {
-				if !bytes.HasPrefix(journal, bytes.TrimRight(encodeRecord(nil, e, record), "\x00")) {
+			for _, p := range []placement{inRing, inSegment} {
+				record := decodeRecord(journal, e, p)
+				if record == nil {
+					continue
+				}
+				if _, pieces := encodeRecord(nil, e, record, p); !bytes.HasPrefix(journal, bytes.TrimRight(slices.Concat(pieces...), "\x00")) {
 					t.Fatalf("decoded %v, which the record does not contain", record)
 				}
 			}

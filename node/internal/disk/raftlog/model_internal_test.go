@@ -2,11 +2,13 @@ package raftlog
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -47,7 +49,7 @@ func TestLogMatchesModel(t *testing.T) {
 
 			steps := []func(){
 				m.append, m.append, m.append, m.fillRing, m.checkpoint, m.compact, m.truncate, m.truncate,
-				m.installSnapshot, m.crash, m.crash, m.tearAppend, m.tearAppend, m.conflict, m.revert,
+				m.installSnapshot, m.crash, m.crash, m.tearAppend, m.tearAppend, m.conflict, m.revert, m.revert, m.release,
 			}
 			for i := 0; i < 120 || (m.wraps == 0 && i < 1000); i++ {
 				steps[m.rng.IntN(len(steps))]()
@@ -82,6 +84,8 @@ func (m *model) open() {
 	var err error
 	m.log, err = Open(m.dir, Options{Run: m.run})
 	must(m.t, err)
+	must(m.t, scan(m.log))
+	m.log.maxSegmentBytes = testSegmentBytes
 	if m.rng.IntN(6) > 0 {
 		must(m.t, m.log.StartJournal(0))
 	}
@@ -104,6 +108,8 @@ func (m *model) copyFiles() {
 func (m *model) readFiles() harness.Directory {
 	m.log.boltMu.Lock()
 	defer m.log.boltMu.Unlock()
+	m.log.segments.freeMu.Lock()
+	defer m.log.segments.freeMu.Unlock()
 	return harness.ReadDir(m.t, m.dir.Path)
 }
 
@@ -128,13 +134,13 @@ func (m *model) store(maxBytes int) {
 	m.truncated = false
 }
 
-func (m *model) append() { m.store([]int{2, 100, 2 * blockBytes, maxRecordBytes}[m.rng.IntN(4)]) }
+func (m *model) append() { m.store([]int{2, 100, 2 * blockBytes, testSegmentBytes / 2}[m.rng.IntN(4)]) }
 
 // fillRing appends about as much as the journal holds, and then crashes half of the time.
 func (m *model) fillRing() {
 	m.compact()
-	for range 20 + m.rng.IntN(12) {
-		m.store(maxRecordBytes / 3)
+	for range 100 + m.rng.IntN(60) {
+		m.store(maxRingRecordBytes / 2)
 	}
 	if m.rng.IntN(2) == 0 {
 		m.crash()
@@ -144,6 +150,14 @@ func (m *model) fillRing() {
 func (m *model) checkpoint() {
 	must(m.t, m.log.transact(opCheckpoint, m.log.checkpoint))
 	m.copyFiles()
+}
+
+// release frees all unused space, after which only the segments that the log needs may be left.
+func (m *model) release() {
+	must(m.t, m.log.ReleaseSpace())
+	if files := segmentFiles(m.t, m.dir); len(files) > len(m.want)+1 {
+		m.t.Fatalf("%d segments are left for %d entries", len(files), len(m.want))
+	}
 }
 
 func (m *model) compact() {
@@ -209,7 +223,12 @@ func (m *model) revert() {
 	if m.truncated || len(m.want) == 0 {
 		m.store(100) // until then, undoing the truncation is no different from a crash just before it
 	}
-	name := []string{fileName, journalFileName, endFileName, "node.json"}[m.rng.IntN(4)]
+	names := []string{fileName, journalFileName, endFileName, "node.json"}
+	files := segmentFiles(m.t, m.dir)
+	for _, path := range files[max(0, len(files)-3):] { // if it has no older copy, it ends up empty
+		names = append(names, filepath.Join(datadir.SegmentsDir, filepath.Base(path)))
+	}
+	name := names[m.rng.IntN(len(names))]
 	m.checkReverted(m.copies[m.rng.IntN(len(m.copies))], name)
 }
 
@@ -234,7 +253,12 @@ func (m *model) readCopy(files harness.Directory) ([]*raft.Log, error) {
 	path := m.t.TempDir()
 	defer os.RemoveAll(path)
 	files.Write(m.t, path)
+	return readDirectory(m.t, path)
+}
 
+// readDirectory is like readCopy, but for the files at path.
+func readDirectory(t *testing.T, path string) ([]*raft.Log, error) {
+	t.Helper()
 	dir, err := datadir.Open(path, "n1")
 	if err != nil {
 		return nil, err
@@ -246,13 +270,13 @@ func (m *model) readCopy(files harness.Directory) ([]*raft.Log, error) {
 	}
 	defer log.Close()
 
-	if err := log.CheckEnd(0); err != nil {
+	if err := cmp.Or(scan(log), log.CheckEnd(0)); err != nil {
 		return nil, err
 	}
-	return readAll(m.t, log), nil
+	return readAll(t, log), nil
 }
 
-// tearAppend crashes during an append to the journal. Each block that the append changes ends up old,
+// tearAppend crashes during an append to the ring. Each block that the append changes ends up old,
 // new or destroyed.
 func (m *model) tearAppend() {
 	const maxBytes = 2 * blockBytes

@@ -10,20 +10,22 @@ import (
 )
 
 const (
-	// maxRecordBytes is the size above which writing an append twice costs more than a second fsync.
-	maxRecordBytes = 256 << 10
+	// maxRingRecordBytes is the size above which writing an append twice costs more than growing a file.
+	maxRingRecordBytes = 32 << 10
+	// segmentDiscount is how many bytes in a segment count as one byte of the ring; see ringBytes.
+	segmentDiscount = 32
 	// checkpointBytes is how much of the journal must be in use for a checkpoint to be due. The rest
 	// takes the appends that arrive during the checkpoint.
 	checkpointBytes = 512 << 10
 )
 
-// A tail holds the entries that are in the journal but not in raft-boltdb, and tracks the part of the
-// ring that they occupy. There are only such entries while raft-boltdb has the one before them.
+// A tail holds the rows of the entries that are in the journal but not in raft-boltdb, and tracks the part
+// of the ring that they take. There are only such entries while raft-boltdb has the one before them.
 type tail struct {
 	open atomic.Bool // whether the journal accepts records
 
 	mu   sync.Mutex
-	logs []*raft.Log // consecutive entries with their checksums, oldest first
+	logs []*raft.Log // consecutive rows, oldest first
 	// The entries' records lie between these positions, which keep growing from lap to lap.
 	start, end int64
 }
@@ -92,10 +94,29 @@ func (l *Log) needsCheckpoint() bool {
 	return len(logs) > 0 && (logs[0].Index <= l.snapshotIndex.Load() || l.JournaledBytes() >= checkpointBytes)
 }
 
+// ringBytes returns how much of the ring a record of logs takes, and where the record belongs. One that
+// goes to a segment still takes some, so that a single limit bounds the rows in memory, the space that
+// they need in raft-boltdb, and the records that startup replays.
+func ringBytes(logs []*raft.Log) (int64, placement) {
+	size := recordBytes(logs)
+	if size <= maxRingRecordBytes {
+		return size, inRing
+	}
+
+	var rows int64
+	for _, entry := range logs {
+		rows += entryBytes(entry)
+		if len(entry.Data) > maxRowDataBytes {
+			rows -= int64(len(entry.Data)) - referenceBytes
+		}
+	}
+	return roundUpToBlock(max(rows, size/segmentDiscount)), inSegment
+}
+
 // canJournal reports whether logs can go to the journal without waiting for a checkpoint.
 func (l *Log) canJournal(logs []*raft.Log) bool {
-	size := recordBytes(logs)
-	if _, fits := l.tail.place(size); !fits || size > maxRecordBytes || !l.tail.open.Load() {
+	size, _ := ringBytes(logs)
+	if _, fits := l.tail.place(size); !fits || !l.tail.open.Load() {
 		return false
 	}
 
@@ -112,15 +133,25 @@ func (l *Log) canJournal(logs []*raft.Log) bool {
 	return true
 }
 
-// appendToJournal stores logs with a single fsync, unless it has to start an epoch after a truncation.
-// The caller must hold appendMu.
+// appendToJournal stores logs with a single fsync, unless it has to start an epoch or a segment. The
+// caller must hold appendMu.
 func (l *Log) appendToJournal(logs []*raft.Log) error {
 	if l.epoch == noEpoch {
 		if err := l.transact(opEpoch, func() error { return l.setEpoch(newEpoch()) }); err != nil {
 			return err
 		}
 	}
-	if err := l.run(Write{Op: opAppend, Fsyncs: 1}, func() error { return l.writeRecord(logs) }); err != nil {
+
+	size, p := ringBytes(logs)
+	if p == inSegment {
+		if err := l.prepareSegment(logs[0].Index); err != nil {
+			return err
+		}
+		if l.segment == nil {
+			return l.appendToBolt(logs)
+		}
+	}
+	if err := l.run(Write{Op: opAppend, Fsyncs: 1}, func() error { return l.writeRecord(logs, size, p) }); err != nil {
 		return err
 	}
 
@@ -131,17 +162,27 @@ func (l *Log) appendToJournal(logs []*raft.Log) error {
 	return nil
 }
 
-// writeRecord appends logs to the journal and syncs it. The caller must hold appendMu.
-func (l *Log) writeRecord(logs []*raft.Log) error {
-	l.record = encodeRecord(l.record, l.epoch, logs)
-	size := int64(len(l.record))
-	position, _ := l.tail.place(size)
+// appendToBolt stores logs in raft-boltdb, along with the journal's rows. The caller must hold appendMu.
+func (l *Log) appendToBolt(logs []*raft.Log) error {
+	return l.transact(opAppend, func() error {
+		if err := l.checkpointWith(logs); err != nil {
+			return err
+		}
+		return l.recordEnd(logs)
+	})
+}
 
+// writeRecord appends logs to the journal and syncs it. size and p come from ringBytes. The caller must
+// hold appendMu.
+func (l *Log) writeRecord(logs []*raft.Log, size int64, p placement) (err error) {
+	position, _ := l.tail.place(size)
 	l.hasRecords = true
-	if _, err := l.journal.WriteAt(l.record, position%journalBytes); err != nil {
-		return err
+	if p == inSegment {
+		err = l.writeToSegment(logs)
+	} else {
+		err = l.writeToRing(logs, position)
 	}
-	if err := disk.SyncData(l.journal); err != nil {
+	if err != nil {
 		return err
 	}
 
@@ -149,7 +190,15 @@ func (l *Log) writeRecord(logs []*raft.Log) error {
 	return l.recordEnd(logs)
 }
 
-// checkpoint moves the journal's entries into raft-boltdb. The caller must hold boltMu. Appends to the
+func (l *Log) writeToRing(logs []*raft.Log, position int64) error {
+	l.record, _ = encodeRecord(l.record, l.epoch, logs, inRing)
+	if _, err := l.journal.WriteAt(l.record, position%journalBytes); err != nil {
+		return err
+	}
+	return disk.SyncData(l.journal)
+}
+
+// checkpoint moves the journal's rows into raft-boltdb. The caller must hold boltMu. Appends to the
 // journal can proceed in the meantime.
 func (l *Log) checkpoint() error { return l.checkpointWith(nil) }
 

@@ -42,6 +42,7 @@ const (
 	opCheckpoint = "checkpoint the log's journal"
 	opDelete     = "remove log entries"
 	opEpoch      = "replace the journal's epoch"
+	opSegment    = "start a segment of the log"
 	opEnd        = "record the end of the log"
 )
 
@@ -62,14 +63,8 @@ const EndSyncDelay = time.Second
 // startBackgroundWrites starts the goroutines that follow up on appends to the journal. Each exits if
 // a write fails, which the Runner has seen by then.
 func (l *Log) startBackgroundWrites() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { l.checkpointWhenDue(ctx) })
-	running.Go(func() { l.syncEndAfterAppends(ctx) })
-	l.stopBackgroundWrites = func() {
-		cancel()
-		running.Wait()
-	}
+	l.background.Go(func() { l.checkpointWhenDue(l.ctx) })
+	l.background.Go(func() { l.syncEndAfterAppends(l.ctx) })
 }
 
 func (l *Log) checkpointWhenDue(ctx context.Context) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -39,13 +40,17 @@ func appendEntry(s *Store, term uint64, data []byte) error {
 	return errors.Join(err, s.StoreLog(&raft.Log{Index: last + 1, Term: term, Data: data}))
 }
 
-// checkpointEntryBytes is the size of an entry such that three of them make a checkpoint due.
-const checkpointEntryBytes = 200 << 10
+// checkpointEntryBytes is the size of an entry that takes 32 KiB of the ring, so that 16 of them make a
+// checkpoint due.
+const checkpointEntryBytes = 31 << 10
+
+// segmentEntryBytes is the size of an entry that goes to a segment.
+const segmentEntryBytes = 40 << 10
 
 // makeCheckpointDue appends enough to an empty journal to start a checkpoint.
 func makeCheckpointDue(t *testing.T, s *Store) {
 	t.Helper()
-	for range 3 {
+	for range 16 {
 		must(t, appendEntry(s, 1, make([]byte, checkpointEntryBytes)))
 	}
 }
@@ -59,8 +64,19 @@ func readCopy(t *testing.T, files harness.Directory) (persistedState, error) {
 	return readStore(dir, 0)
 }
 
-// checkpoint empties the journal, with an append that is too large for it.
-func checkpoint(s *Store, term uint64) error { return appendEntry(s, term, make([]byte, 300<<10)) }
+// checkpoint appends an entry that goes to a segment, and then empties the journal.
+func checkpoint(s *Store, term uint64) error {
+	if err := appendEntry(s, term, make([]byte, segmentEntryBytes)); err != nil {
+		return err
+	}
+
+	s.files.SetSnapshotIndex(math.MaxUint64)
+	defer s.files.SetSnapshotIndex(0)
+	if !harness.Within(harness.WaitTimeout, func() bool { return s.files.JournaledBytes() == 0 }) {
+		return errors.New("there was no checkpoint")
+	}
+	return nil
+}
 
 // The disk may have slowed down since the last write, and a node has only a few seconds to stop.
 func TestCloseLeavesEntriesInJournal(t *testing.T) {
@@ -112,6 +128,7 @@ func TestRevertedFileIsRefusedOrHarmless(t *testing.T) {
 		small(3), small(3), func() error { return checkpoint(s, 3) }, small(3), small(3),
 	} {
 		must(t, step())
+		must(t, s.files.ReleaseSegments()) // or one could vanish while it is being read
 		history = append(history, harness.ReadDir(t, path))
 	}
 
@@ -241,8 +258,8 @@ func TestFailedCheckpointStopsNode(t *testing.T) {
 
 	got, err := readCopy(t, harness.ReadDir(t, path))
 	must(t, err)
-	if len(got.logs) != 4 {
-		t.Errorf("the log has %d entries after a restart, want 4", len(got.logs))
+	if len(got.logs) != 17 {
+		t.Errorf("the log has %d entries after a restart, want 17", len(got.logs))
 	}
 }
 
@@ -264,7 +281,7 @@ func TestHungCheckpointOnlyStallsAppendsOnceJournalIsFull(t *testing.T) {
 		makeCheckpointDue(t, s)
 		time.Sleep(time.Hour)
 		must(t, s.SetTerm(2))
-		for range 7 { // the journal has room for ten
+		for range 48 { // the journal has room for 64
 			must(t, appendEntry(s, 2, make([]byte, checkpointEntryBytes)))
 		}
 		must(t, s.Disk.Check())
@@ -308,7 +325,8 @@ func TestUniformlySlowDiskIsNotStalledByTransactions(t *testing.T) {
 		checking.Store(true)
 		makeCheckpointDue(t, s)
 		synctest.Wait()
-		must(t, appendEntry(s, 1, make([]byte, 1<<20))) // waits for the checkpoint
+		last, _ := s.LastIndex()
+		must(t, s.StoreLog(&raft.Log{Index: last + 1, Term: 1, Extensions: make([]byte, 2<<20)})) // waits for the checkpoint
 		checking.Store(false)
 	})
 }

@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"os"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/raft"
@@ -13,6 +14,9 @@ import (
 // cache.
 func (s *Store) verifyLog(snapshotIndex uint64, visit func(*raft.Log)) error {
 	err := datadir.RecoverPanic(func() error { return s.verifyEntries(snapshotIndex, visit) })
+	if pathErr, ok := errors.AsType[*os.PathError](err); ok && datadir.IsDenied(err) {
+		return datadir.Unreadable(s.cfg.Dir.Path, pathErr.Path, pathErr.Err)
+	}
 	if err != nil {
 		return datadir.Unreadable(s.cfg.Dir.Path, s.files.Path, err)
 	}
@@ -34,12 +38,10 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 			fmt.Errorf("the snapshot covering entries up to %d is missing, and the log starts after them", first-1))
 	}
 
-	for index := first; index <= last && last > 0; index++ {
-		l := new(raft.Log)
-		err := s.logDisk.GetLog(index, l)
+	err = s.files.Scan(func(index uint64, l *raft.Log, err error) error {
 		if err != nil && index <= snapshotIndex && index < last {
 			s.markEntryDamaged(index, err)
-			continue
+			return nil
 		}
 		if err != nil {
 			return s.files.Damaged(index, err)
@@ -53,6 +55,10 @@ func (s *Store) verifyEntries(snapshotIndex uint64, visit func(*raft.Log)) error
 
 		visit(l)
 		s.track(l)
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 
 	return s.files.CheckEnd(snapshotIndex)
@@ -68,8 +74,8 @@ func (s *Store) IsLogReplaced() (bool, error) {
 		return false, err
 	}
 
-	var end raft.Log
-	conflicts := s.logDisk.GetLog(index, &end) == nil && end.Term != term
+	logged, ok := s.files.Term(index)
+	conflicts := ok && logged != term
 	return last < index || conflicts, nil
 }
 
