@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/bits"
 	"unsafe"
@@ -22,6 +23,8 @@ const (
 	recordLengthBytes = 4
 	// paddedFlag is the top bit of the length. It caches isPadded(value).
 	paddedFlag = 1 << 31
+	// largeValueBytes is the size from which clearing a record's memory costs more than a second allocation.
+	largeValueBytes = 4 << 10
 )
 
 // newRecord encodes a key and its item as a record. The key and value are copied.
@@ -33,10 +36,20 @@ func newRecord(key []byte, it Item) record {
 		header |= paddedFlag
 	}
 
-	b := binary.LittleEndian.AppendUint32(make([]byte, 0, recordLengthBytes+length), header)
+	size := recordLengthBytes + length
+	isLarge := len(it.Value) >= largeValueBytes
+	if isLarge {
+		size -= len(it.Value)
+	}
+
+	b := binary.LittleEndian.AppendUint32(make([]byte, 0, size), header)
 	b = appendBytes(b, key)
 	b = appendUvarints(b, it.Rev, it.Writes)
-	b = append(b, it.Value...)
+	if isLarge {
+		b = bytes.Join([][]byte{b, it.Value}, nil) // unlike make, it does not clear the memory first
+	} else {
+		b = append(b, it.Value...)
+	}
 	return record{data: &b[0], deadline: it.Deadline}
 }
 

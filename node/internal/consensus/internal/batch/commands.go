@@ -9,11 +9,14 @@ import (
 // Commands is a list of encoded commands to be appended to the log together. The zero value is an
 // empty list.
 type Commands struct {
-	encoded []byte
+	encoded []byte // the commands, after headerRoom
 	count   int
-	weight  int    // len(encoded), plus a penalty for commands that are slow to apply
+	weight  int    // their size, plus a penalty for commands that are slow to apply
 	format  uint64 // oldest format that supports all the operations
 }
+
+// headerRoom is left free before the commands, so that their buffer can become a log entry.
+const headerRoom = kv.MaxHeaderBytes
 
 // Add encodes cmd and appends it to the list. It returns false if that would exceed
 // MaxEntryCommands or maxBytes. The first command is accepted regardless of its size.
@@ -22,6 +25,9 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 		return false
 	}
 
+	if c.count == 0 {
+		c.encoded = append(c.encoded[:0], make([]byte, headerRoom)...)
+	}
 	size := len(c.encoded)
 	c.encoded = kv.AppendCommand(c.encoded, cmd)
 	weight := c.weight + len(c.encoded) - size + extraWeight(cmd)
@@ -51,6 +57,9 @@ func extraWeight(cmd *kv.Command) int {
 	}
 	return keyWeight * (len(cmd.Txn.Checks) + changes)
 }
+
+// bytes returns the encoded commands.
+func (c *Commands) bytes() []byte { return c.encoded[min(headerRoom, len(c.encoded)):] }
 
 // Len returns the number of commands.
 func (c *Commands) Len() int { return c.count }

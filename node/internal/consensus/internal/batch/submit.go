@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"bytes"
 	"errors"
 	"time"
 
@@ -14,17 +15,11 @@ import (
 
 // submit hands batch to raft as a single entry and waits for the outcome in the background.
 func (p *Proposer) submit(batch []*proposal) {
-	size := kv.MaxHeaderBytes
 	count := 0
 	for _, pr := range batch {
-		size += len(pr.encoded)
 		count += pr.count
 	}
-
-	entry := p.appendHeader(make([]byte, 0, size), count)
-	for _, pr := range batch {
-		entry = append(entry, pr.encoded...)
-	}
+	entry := joinEntry(p.appendHeader(make([]byte, 0, kv.MaxHeaderBytes), count), batch)
 
 	start := time.Now()
 	future := p.raft.Apply(entry, 0)
@@ -35,6 +30,23 @@ func (p *Proposer) submit(batch []*proposal) {
 		p.slotFreed.Notify()
 		p.decide(batch, future, start, err)
 	})
+}
+
+// joinEntry returns header followed by the commands of batch. It takes over the buffer of a lone proposal
+// that is too large to be reused, unless that would pin much spare capacity in the log's cache.
+func joinEntry(header []byte, batch []*proposal) []byte {
+	if b := batch[0].encoded; len(batch) == 1 && len(b) > maxPooledBytes && cap(b)-len(b) < len(b)/16 {
+		batch[0].encoded = nil
+		entry := b[headerRoom-len(header):]
+		copy(entry, header)
+		return entry
+	}
+
+	parts := append(make([][]byte, 0, 1+len(batch)), header)
+	for _, pr := range batch {
+		parts = append(parts, pr.bytes())
+	}
+	return bytes.Join(parts, nil) // unlike make, it does not clear the memory first
 }
 
 // await waits for future and returns its error. After Abandon, it returns raft.ErrRaftShutdown
