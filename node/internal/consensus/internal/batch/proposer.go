@@ -104,8 +104,8 @@ type Config struct {
 	// AwaitWrites blocks until earlier entries are on this node's disk, or for at most the given time.
 	// It is supplied by the store.
 	AwaitWrites func(timeout time.Duration)
-	// CheckFormat returns an error if the state has not been upgraded to format yet, in which case
-	// some members may be unable to decode the operations it introduced. It is supplied by
+	// CheckFormat returns an error if some members may be unable to decode the operations that format
+	// introduced, which is never the case up to kv.FormatShared. It is supplied by
 	// reconfig.Reconfigurer.
 	CheckFormat func(format uint64) error
 
