@@ -264,12 +264,11 @@ func TestJoiningNodeServesNothingBeforeItAppliesTheMark(t *testing.T) {
 	})
 
 	probes := c.dataProbes(1)
-	done := make(chan bool, len(probes))
+	checks := make(chan func(), len(probes))
 	for _, p := range probes {
 		go func() {
 			resp, err := c.send(p)
-			wantLackOfTokens(t, p, resp, err)
-			done <- true
+			checks <- func() { wantLackOfTokens(t, p, resp, err) }
 		}()
 	}
 	clustertest.Never(t, 300*time.Millisecond, "the secret was changed", func() bool {
@@ -278,7 +277,7 @@ func TestJoiningNodeServesNothingBeforeItAppliesTheMark(t *testing.T) {
 
 	release()
 	for range probes {
-		harness.Receive(t, "a response", done)
+		harness.Receive(t, "a response", checks)()
 	}
 	c.wantSecret(0)
 }

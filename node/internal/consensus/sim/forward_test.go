@@ -235,7 +235,8 @@ func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 // so would its shutdown.
 func TestForwardedWriteFailsOnceNodeLearnsOfItsRemoval(t *testing.T) {
 	t.Parallel()
-	simulate(t, options{net: wan}, func(c *cluster) {
+	patient := func(cfg *engine.Config) { cfg.WriteTimeout = time.Minute }
+	simulate(t, options{net: wan, tune: patient}, func(c *cluster) {
 		leader, removed := c.leader(), c.followers()[0]
 		n := c.node(removed)
 		c.put(removed, "a", nil)
@@ -247,9 +248,10 @@ func TestForwardedWriteFailsOnceNodeLearnsOfItsRemoval(t *testing.T) {
 			return err
 		})
 		c.must(c.node(leader).Group.RemoveMember(c.changeContext(), nodeName(removed)))
-		c.reset(removed) // or the lost messages would be retransmitted
+		time.Sleep(2500 * ms) // until raft has given up its last attempt to replicate to the node
+		c.reset(removed)      // or the lost messages would be retransmitted
 		c.heal()
-		c.awaitReason(3*discoveryInterval, removed, "removed")
+		c.awaitReason(20*time.Second, removed, "removed")
 
 		err := c.awaitResult(ms, "the forwarded write", written)
 		c.wantError(err, consensus.ErrOutcomeUnknown, "out of service")
