@@ -22,6 +22,7 @@ type termClock struct {
 	term    uint64
 	last    time.Time // the time up to which counted is accurate
 	counted time.Duration
+	paused  bool // the leader refuses writes, but may still log entries of its own
 }
 
 // elapsed returns the time that has counted in term until now.
@@ -35,32 +36,33 @@ func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 	if term < t.term { // another caller has already seen a newer term
 		return 0
 	}
-	t.advanceLocked(now, maxClockStep)
+	t.advanceLocked(now)
 	return t.counted
 }
 
-// advance counts the time since the last call or entry, up to limit.
-func (t *termClock) advance(now time.Time, limit time.Duration) {
+// advance counts the time since the last call or entry, unless paused is true. No time then counts until the
+// next call.
+func (t *termClock) advance(now time.Time, paused bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.advanceLocked(now, limit)
+	t.paused = paused
+	t.advanceLocked(now)
 }
 
-func (t *termClock) advanceLocked(now time.Time, limit time.Duration) {
-	if now.After(t.last) { // concurrent callers can arrive out of order
-		t.counted += min(now.Sub(t.last), limit)
-		t.last = now
+func (t *termClock) advanceLocked(now time.Time) {
+	if !now.After(t.last) { // concurrent callers can arrive out of order
+		return
 	}
+	if !t.paused {
+		t.counted += min(now.Sub(t.last), maxClockStep)
+	}
+	t.last = now
 }
 
 // runClock advances the termClock until Stop is called. It has its own goroutine because time must keep
 // counting while entries wait for the disk.
 func (p *Proposer) runClock() {
 	for clock.Sleep(p.stopCtx, clockInterval) {
-		limit := maxClockStep
-		if p.cfg.RefusesWrites() || p.cfg.MustHoldWrites() {
-			limit = 0
-		}
-		p.clock.advance(clock.Now(), limit)
+		p.clock.advance(clock.Now(), p.cfg.RefusesWrites() || p.cfg.MustHoldWrites())
 	}
 }

@@ -30,7 +30,7 @@ func TestTimeInWhichLeaderIsFrozenDoesNotCount(t *testing.T) {
 
 	for name, first := range map[string]func(*termClock){
 		"an entry": func(c *termClock) { c.elapsed(1, resumed) },
-		"runClock": func(c *termClock) { c.advance(resumed, maxClockStep) },
+		"runClock": func(c *termClock) { c.advance(resumed, false) },
 	} {
 		var c termClock
 		c.elapsed(1, base)
@@ -38,5 +38,26 @@ func TestTimeInWhichLeaderIsFrozenDoesNotCount(t *testing.T) {
 		if got, want := c.elapsed(1, resumed.Add(time.Millisecond)), maxClockStep+time.Millisecond; got != want {
 			t.Errorf("with %s first, elapsed time = %v, want %v", name, got, want)
 		}
+	}
+}
+
+// A leader that lacks tokens refuses its clients' writes, but keeps logging ticks.
+func TestEntriesDoNotAdvanceClockWhileLeaderRefusesWrites(t *testing.T) {
+	t.Parallel()
+	var c termClock
+	now := time.Now()
+	c.elapsed(1, now)
+
+	for range 10 {
+		now = now.Add(clockInterval)
+		c.advance(now, true)
+		if got := c.elapsed(1, now.Add(clockInterval/2)); got != 0 {
+			t.Fatalf("elapsed time = %v, want 0", got)
+		}
+	}
+
+	c.advance(now.Add(clockInterval), false)
+	if got := c.elapsed(1, now.Add(2*clockInterval)); got < clockInterval {
+		t.Errorf("after writes have resumed, elapsed time = %v, want at least %v", got, clockInterval)
 	}
 }
