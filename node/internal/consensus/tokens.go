@@ -82,12 +82,12 @@ func (g *Group) BackupForClient(take func() (Backup, error)) (Backup, error) {
 		return take()
 	}
 
-	// A node that joins a marked cluster receives the mark before its own admission.
+	// A node that joins a marked cluster receives the mark before its own admission, and before it catches up.
 	c := g.running.Load()
 	if c == nil {
 		return Backup{}, g.startingError()
 	}
-	if _, isListed := c.replica.Members().Find(string(c.replica.Self)); !isListed {
+	if _, isListed := c.replica.Members().Find(string(c.replica.Self)); !isListed && !g.HasWritesBefore(time.Time{}) {
 		return Backup{}, fmt.Errorf("%w: it is not a member according to its own log, so it cannot tell whether its cluster "+
 			"requires tokens; run the command on the node's host", ErrOutOfService)
 	}

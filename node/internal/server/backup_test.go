@@ -8,9 +8,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // requestBackup returns the head of the response to a request for a backup, and a reader for the raw body.
@@ -67,5 +69,25 @@ func TestRequestsThatGetNoBackupReserveNoMemory(t *testing.T) {
 				t.Fatalf("%s: status = %d, want %d", method, resp.StatusCode, want)
 			}
 		}
+	}
+}
+
+func TestRemovedNodeGivesStaleBackupOnItsAdminPort(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 2, func(cfg *engine.Config) { cfg.AdminListen = harness.FreePorts(t, 1)[0] })
+	removed := c.Leader() // a follower might not receive the entry that removes it
+	c.Put(removed, "colour", "ultramarine")
+
+	name := c.Configs[removed].Name
+	if err := c.Nodes[removed].Group.RemoveMember(t.Context(), name); err != nil {
+		t.Fatal(err)
+	}
+	harness.Until(t, "the node to learn of its removal", func() bool {
+		return strings.Contains(c.Role(removed, "").Reason, healthcheck.ReasonRemoved)
+	})
+
+	resp := c.Do("GET", "http://"+c.Configs[removed].AdminListen+admin.PathBackup+"?stale=true", "")
+	if resp.Status != http.StatusOK || !strings.Contains(resp.Body, "ultramarine") {
+		t.Errorf("stale backup = %d %.200q, want the data", resp.Status, resp.Body)
 	}
 }
