@@ -2,11 +2,14 @@ package httpapi_test
 
 import (
 	"bufio"
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/engine"
 )
 
 func TestMultiplexedWriteChecksAndReportsOrigin(t *testing.T) {
@@ -36,4 +39,25 @@ func TestMultiplexedWriteChecksAndReportsOrigin(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A node that returns after its cluster was replaced must not keep new clients from the other addresses.
+func TestUnavailableNodeReportsOriginOnlyIfItHasServed(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 2, func(cfg *engine.Config) { cfg.ReadTimeout = 100 * time.Millisecond })
+	c.Put(0, "a", "1")
+	wantOrigin := func(want string) {
+		t.Helper()
+		resp := c.Do("GET", c.API(0, "/kv/a"), "", "If-Dengine-Origin: *")
+		if got := resp.Header.Get(protocol.HeaderOrigin); resp.Status != http.StatusServiceUnavailable || got != want {
+			t.Errorf("got status %d and origin %q, want 503 and %q", resp.Status, got, want)
+		}
+	}
+
+	c.Stop(1)
+	wantOrigin(c.Nodes[0].Group.Origin())
+
+	c.Stop(0)
+	c.Start(0)
+	wantOrigin("")
 }
