@@ -128,11 +128,14 @@ func (d *Duplex) Check() {
 	defer d.mu.Unlock()
 
 	for i := range d.sides {
-		switch s := &d.sides[i]; {
-		case !hasError(s.Conn):
+		s := &d.sides[i]
+		switch err := takeError(s.Conn); {
+		case err == nil:
 		case s.done:
 			d.interrupt(&d.sides[1-i])
+		case errors.Is(err, unix.EPIPE): // its whole stream has arrived, and the reader may take its time
 		default:
+			s.failed = true
 			d.startLimit()
 		}
 	}

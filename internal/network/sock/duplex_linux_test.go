@@ -119,6 +119,29 @@ func TestWholeStreamEndsCleanlyAlthoughResetFollows(t *testing.T) {
 	r.wantReceived(t, []byte("whole"), nil)
 }
 
+// A peer that has sent everything and closed answers a later keepalive probe with a reset.
+func TestOnlyCutStreamLimitsSlowReader(t *testing.T) {
+	t.Parallel()
+	for _, wantErr := range []error{nil, syscall.ECONNRESET} {
+		r := newDuplexRun(t)
+		if _, err := r.peers[0].Write([]byte("data")); err != nil {
+			t.Fatal(err)
+		}
+		isWhole := wantErr == nil
+		if isWhole {
+			_ = r.peers[0].CloseWrite()
+		}
+		r.sendAndReset(t, nil)
+
+		r.Check() // before the copy has got to the data
+		if isLimited := r.limit != nil; isLimited == isWhole {
+			t.Errorf("whole stream: %v, reader's time is limited: %v", isWhole, isLimited)
+		}
+		<-r.start()
+		r.wantReceived(t, []byte("data"), wantErr)
+	}
+}
+
 func TestStalledReaderIsResetAfterGrace(t *testing.T) {
 	t.Parallel()
 	r := newDuplexRun(t)

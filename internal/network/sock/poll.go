@@ -36,10 +36,24 @@ func HasPendingConn(ln net.Listener) bool {
 	return pending != 0
 }
 
-// hasError reports whether c has failed, and no read or write has returned the error yet.
-func hasError(c net.Conn) bool {
-	pending, _ := pendingEvents(c, 0)
-	return pending&unix.POLLERR != 0
+// takeError returns the error that c has failed with, unless a read or write has returned it already. Those will
+// not see it afterwards. On Linux, a reset that follows the end of the stream gives EPIPE.
+func takeError(c net.Conn) (err error) {
+	conn, ok := c.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, _ := conn.SyscallConn() // fails only for a nil connection
+
+	_ = raw.Control(func(fd uintptr) { // fails only if the connection is closed
+		if poll(fd, 0)&unix.POLLERR == 0 { // SO_ERROR also returns passing errors, such as ICMP messages
+			return
+		}
+		if errno, _ := unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_ERROR); errno != 0 {
+			err = syscall.Errno(errno)
+		}
+	})
+	return err
 }
 
 // pendingEvents is like poll for a connection or listener.
