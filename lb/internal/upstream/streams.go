@@ -216,7 +216,7 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 			isStopping:  isStopping,
 			isReplaced:  backend.UnresponsiveFor(0) && writer != nil && writer != backend,
 			isCrowded:   backend.Pool.HasWaiters(),
-			endsReaders: view.MustClose(backend, arbiter.Reading) != "",
+			endsReaders: view.MustClose(backend, arbiter.Listening) != "",
 			endsWriters: view.MustClose(backend, arbiter.Finishing) != "",
 		}
 

@@ -12,6 +12,7 @@ type Use uint8
 // The uses of a connection.
 const (
 	Reading   Use = iota // it was opened for any reader
+	Listening            // it is an event stream or a tunnel that a read has opened
 	Writing              // it was opened for the primary, and may carry further writes
 	Finishing            // it carries the response to a write, which a leader that has stepped down may still complete
 )
@@ -36,6 +37,9 @@ type Trouble struct {
 	// LostAt is when it counts as frozen or out of touch. Writes get WriteGrace on top of that.
 	LostAt     time.Time
 	WriteGrace time.Duration
+
+	// MayResume is set while it may have merely paused. Streams cannot be retried, so LostAt doesn't apply to them.
+	MayResume bool
 }
 
 // SetTrouble records be's trouble, and has the decision made again when that starts to count. It must follow
@@ -81,13 +85,17 @@ func (c Closures) MustClose(be Backend, use Use) CloseReason {
 		}
 	}
 
+	if t.MayResume && (use == Listening || use == Finishing) {
+		t.LostAt = time.Time{}
+	}
+
 	isDue := func(at time.Time, grace time.Duration) bool { return !at.IsZero() && !c.now.Before(at.Add(grace)) }
 	switch {
 	case use == Writing && t.NotPrimary:
 		return NotPrimary
-	case use == Reading && isDue(t.LostAt, 0):
+	case (use == Reading || use == Listening) && isDue(t.LostAt, 0):
 		return Unreachable
-	case use != Reading && (isDue(t.LostAt, t.WriteGrace) || isDue(t.CutOffAt, 0)):
+	case (use == Writing || use == Finishing) && (isDue(t.LostAt, t.WriteGrace) || isDue(t.CutOffAt, 0)):
 		return Unreachable
 	}
 	return ""
@@ -102,7 +110,7 @@ func (c Closures) Equal(other Closures) bool {
 
 	for be := range c.troubles {
 		differs := func(use Use) bool { return c.MustClose(be, use) != other.MustClose(be, use) }
-		if _, ok := other.troubles[be]; !ok || slices.ContainsFunc([]Use{Reading, Writing, Finishing}, differs) {
+		if _, ok := other.troubles[be]; !ok || slices.ContainsFunc([]Use{Reading, Listening, Writing, Finishing}, differs) {
 			return false
 		}
 	}

@@ -17,6 +17,9 @@ import (
 
 const standInDelay = 100 * time.Millisecond
 
+// maxPause is how long a backend can be silent before its streams are closed, if another one has taken over.
+const maxPause = 3 * time.Second
+
 // standIns tracks the replicas' checks on the stand-in path. A replica has no state while it is not being
 // checked, so deleting its state makes it start over.
 type standIns struct {
@@ -117,6 +120,10 @@ func (a *Arbiter) findStranded(d *arbiter.Decision, now time.Time) {
 			trouble.LostAt = now
 		case isDeposed: // a frozen leader is usually replaced before its checks have timed out
 			trouble.LostAt = n.Backend.AnsweredAt().Add(grace)
+		}
+		if !trouble.LostAt.IsZero() {
+			hasSuccessor := !settledAt.IsZero() && d.Reached(settledAt, now)
+			trouble.MayResume = !hasSuccessor || !d.Reached(n.Backend.AnsweredAt().Add(maxPause), now)
 		}
 		d.SetTrouble(n.Backend, trouble)
 	}
