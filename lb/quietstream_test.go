@@ -10,6 +10,7 @@ import (
 	"runtime/metrics"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb"
@@ -87,6 +88,17 @@ func (s *testStream) pass(t *testing.T, raw, want string) {
 		t.Fatalf("waiting for %.20q: %v", want, err)
 	}
 	wantEqual(t, "data", string(got), want)
+}
+
+// trickle has the backend send a chunk at each interval, until the test ends.
+func (s *testStream) trickle(t *testing.T, interval time.Duration) {
+	go func() {
+		for range time.Tick(interval) {
+			if _, err := io.WriteString(s.backend, encodeChunk("x")); err != nil || t.Context().Err() != nil {
+				return
+			}
+		}
+	}()
 }
 
 // wantCut checks that the balancer ends the response in a way that doesn't look complete.
@@ -331,8 +343,11 @@ func TestStreamsLeaveUnreadyNodeButDownloadsStay(t *testing.T) {
 	conns := make(chan net.Conn, 1)
 	bal, nodes := startStreamingNodes(t, conns)
 	open := func(line string) *testStream { return openTestStream(t, dial(t, bal.Addr()), line, conns) }
-	download := open("GET /download HTTP/1.1")
-	ended := []*testStream{open("GET /events HTTP/1.1"), open("POST /events HTTP/1.1"), open("GET /socket HTTP/1.1")}
+	download, sized, result := open("GET /download HTTP/1.1"), open("GET /sized HTTP/1.1"), open("POST /download HTTP/1.1")
+	download.trickle(t, 20*time.Millisecond)
+	quiet, beating := open("GET /download HTTP/1.1"), open("GET /download HTTP/1.1")
+	beating.trickle(t, 1500*time.Millisecond)
+	ended := []*testStream{open("GET /events HTTP/1.1"), open("POST /events HTTP/1.1"), open("GET /socket HTTP/1.1"), quiet, beating}
 	halfClosed := open("GET /socket HTTP/1.1")
 	if err := halfClosed.backend.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
@@ -353,6 +368,11 @@ func TestStreamsLeaveUnreadyNodeButDownloadsStay(t *testing.T) {
 	for _, s := range ended {
 		s.wantCut(t)
 	}
-	eventually(t, "only the download to remain", func() bool { return bal.Status().Requests.InFlight == 1 })
-	download.pass(t, encodeChunk("row"), "row")
+	eventually(t, "only the downloads to remain", func() bool { return bal.Status().Requests.InFlight == 3 })
+	sized.pass(t, "row", "row")
+	result.pass(t, encodeChunk("row"), "row")
+	write(t, download.backend, lastChunk)
+	if _, err := io.ReadAll(download.body); err != nil {
+		t.Errorf("the download that kept flowing: %v", err)
+	}
 }

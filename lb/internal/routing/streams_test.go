@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -70,4 +71,37 @@ func TestWriteStreamGetsMoreTimeOnNodeThatShutsDown(t *testing.T) {
 			t.Error("a write's stream is still open")
 		}
 	})
+}
+
+func TestPausedResponseIsClosedOnlyOnNodeThatAnswers(t *testing.T) {
+	t.Parallel()
+	const threeSeconds = " +1s a=leader@1 +2s"
+	for name, tc := range map[string]struct {
+		events     string
+		wantClosed bool
+	}{
+		"cut off":              {"c=candidate@1 +1s c=candidate@1 a=leader@1 +2s", true},
+		"cut off, then frozen": {"c=candidate@1 +1s c=candidate@1 c=silent a=leader@1 +2s", false},
+		"frozen":               {"c=silent" + threeSeconds, false},
+		"just thawed":          {"c=silent" + threeSeconds + " c=candidate@1 +1s c=candidate@1 +1999ms", false},
+		"thawed, but cut off":  {"c=silent" + threeSeconds + " c=candidate@1 +1s c=candidate@1 +2s", true},
+		"stopping":             {"c=refused" + threeSeconds + " c=candidate@1 +1s c=candidate@1 +1m", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runScript(t, scriptConfig(t, "nodes"), zap.NewNop(), func(s *script) {
+				for event := range strings.FieldsSeq("a=leader@1 c=follows-a@1 " + tc.events) {
+					s.do(event)
+				}
+
+				c := s.find("c")
+				if s.View().MustClose(c, arbiter.Reading) == "" {
+					t.Error("an event stream is still open")
+				}
+				if got := s.View().MustClose(c, arbiter.Paused) != ""; got != tc.wantClosed {
+					t.Errorf("a paused response is closed = %v, want %v", got, tc.wantClosed)
+				}
+			})
+		})
+	}
 }

@@ -32,8 +32,11 @@ func (t *Trip) streamResponse(done RelayFunc) {
 	t.untrackLongRunning() // Streams takes over the accounting
 
 	kind := download
-	if t.response.IsEventStream() {
+	switch {
+	case t.response.IsEventStream():
 		kind = events
+	case t.response.Length < 0:
+		kind = openEnded
 	}
 	r := &bodyRelay{stream: t.openStream(kind), trip: t, body: t.response.Body(t.conn.Reader, len(t.body))}
 

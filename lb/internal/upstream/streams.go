@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	// ErrOutOfTouch ends an event stream or a tunnel whose node may be missing changes.
+	// ErrOutOfTouch ends a stream or a tunnel whose node may be missing changes.
 	ErrOutOfTouch = errors.New("the node has been unready or silent for too long, and another one is ready")
 	// ErrStopping ends an event stream that would otherwise hold up a restart for the whole drain timeout.
 	ErrStopping = errors.New("the balancer is shutting down")
@@ -24,6 +24,9 @@ var (
 
 // sweepInterval is how often Streams looks at each backend that has streams.
 const sweepInterval = 50 * time.Millisecond
+
+// minPause is how long a response of unknown length must wait for data to count as a stream and not a download.
+const minPause = time.Second
 
 // Streams ends streamed responses and tunnels for the reasons that lie outside them. It watches their
 // backends, so that thousands of quiet streams need not wake up to do that. The zero value is ready to use.
@@ -38,9 +41,10 @@ type Streams struct {
 type streamKind uint8
 
 const (
-	download streamKind = iota // any other streamed response
-	events                     // server-sent events
-	watch                      // a node's events, which another node can continue
+	download  streamKind = iota // a response of known length
+	openEnded                   // any other response, which may be a download or a stream
+	events                      // server-sent events
+	watch                       // a node's events, which another node can continue
 	tunneled
 )
 
@@ -58,6 +62,7 @@ type stream struct {
 
 	strandedTimeout time.Duration
 	waitingSince    atomic.Int64 // for the backend, in nanoseconds since start; zero while it has data to forward
+	resumedAt       atomic.Int64 // when the last wait of at least minPause ended, in the same unit; zero if none has
 
 	// Guarded by Streams.mu.
 	isTracked bool  // counted as long-running by the backend's pool, and so open to eviction
@@ -89,9 +94,14 @@ func (t *Trip) openStream(kind streamKind) *stream {
 func (s *stream) await(deadline time.Time) error {
 	s.waitingSince.CompareAndSwap(0, int64(time.Since(s.start)))
 	err := s.conn.Await(deadline)
-	if !errors.Is(err, os.ErrDeadlineExceeded) {
-		s.waitingSince.Store(0)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
 	}
+
+	if s.kind == openEnded && s.silence() >= minPause {
+		s.resumedAt.Store(int64(time.Since(s.start)))
+	}
+	s.waitingSince.Store(0)
 	return err
 }
 
@@ -102,6 +112,16 @@ func (s *stream) silence() time.Duration {
 		return 0
 	}
 	return time.Since(s.start) - since
+}
+
+// isPaused reports whether the stream has been waiting for minPause, or has only just stopped doing so.
+// Otherwise, a heartbeat could keep it open for that much longer.
+func (s *stream) isPaused() bool {
+	if s.silence() >= minPause {
+		return true
+	}
+	at := time.Duration(s.resumedAt.Load())
+	return at > 0 && time.Since(s.start)-at < minPause
 }
 
 // isStranded reports whether the stream is waiting for an unresponsive backend. It cannot be retried and is
@@ -218,6 +238,7 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 			isCrowded:   backend.Pool.HasWaiters(),
 			endsReaders: view.MustClose(backend, arbiter.Listening) != "",
 			endsWriters: view.MustClose(backend, arbiter.Finishing) != "",
+			endsPaused:  view.MustClose(backend, arbiter.Paused) != "",
 		}
 
 		if state != (backendState{}) {
@@ -233,19 +254,18 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 
 // A backendState lists the reasons that there may be for ending a backend's streams.
 type backendState struct {
-	isStopping               bool // the balancer is, not the backend
-	isReplaced               bool // it is unresponsive, and another backend takes the writes
-	isCrowded                bool // requests are waiting for a connection
-	endsReaders, endsWriters bool // see routing.View.MustClose
+	isStopping                           bool // the balancer is, not the backend
+	isReplaced                           bool // it is unresponsive, and another backend takes the writes
+	isCrowded                            bool // requests are waiting for a connection
+	endsReaders, endsWriters, endsPaused bool // see routing.View.MustClose
 }
 
 // check ends the stream if state calls for that. Streams.mu must be held.
 func (s *stream) check(state backendState) {
-	isOutOfTouch := (s.isGet && state.endsReaders) || (!s.isGet && state.endsWriters)
 	switch {
 	case state.isStopping && (s.kind == events || s.kind == watch) && s.isGet:
 		s.end(ErrStopping)
-	case isOutOfTouch && s.kind != download:
+	case s.isOutOfTouch(state):
 		s.end(ErrOutOfTouch)
 	case state.isReplaced && s.isStranded():
 		s.end(ErrStranded)
@@ -253,4 +273,17 @@ func (s *stream) check(state backendState) {
 		s.isTracked = false // TryEvict has unregistered it
 		s.end(ErrEvicted)
 	}
+}
+
+// isOutOfTouch reports whether the stream may be missing changes because of its backend's state.
+func (s *stream) isOutOfTouch(state backendState) bool {
+	switch {
+	case s.kind == download:
+		return false
+	case s.kind == openEnded:
+		return state.endsPaused && s.isGet && s.isPaused()
+	case s.isGet:
+		return state.endsReaders
+	}
+	return state.endsWriters
 }

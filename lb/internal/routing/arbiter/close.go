@@ -15,6 +15,7 @@ const (
 	Listening            // it is an event stream or a tunnel that a read has opened
 	Writing              // it was opened for the primary, and may carry further writes
 	Finishing            // it carries the response to a write, which a leader that has stepped down may still complete
+	Paused               // it carries a response to a read that has paused, which may be a stream or a slow download
 )
 
 // A CloseReason says why a connection must be closed. The values appear in logs and metrics.
@@ -40,13 +41,17 @@ type Trouble struct {
 
 	// MayResume is set while it may have merely paused. Streams cannot be retried, so LostAt doesn't apply to them.
 	MayResume bool
+
+	// StaleAt is when it counts as out of touch although it answers. A pause in one of its responses may then
+	// hide a change, whereas a backend that is frozen or stopping may yet complete the response.
+	StaleAt time.Time
 }
 
 // SetTrouble records be's trouble, and has the decision made again when that starts to count. It must follow
 // Route. be may be a backend that has been removed.
 func (d *Decision) SetTrouble(be Backend, t Trouble) {
 	d.closures.troubles[be] = t
-	for _, at := range []time.Time{t.CutOffAt, t.LostAt, t.LostAt.Add(t.WriteGrace)} {
+	for _, at := range []time.Time{t.CutOffAt, t.LostAt, t.LostAt.Add(t.WriteGrace), t.StaleAt} {
 		d.Reached(at, d.closures.now)
 	}
 }
@@ -95,6 +100,8 @@ func (c Closures) MustClose(be Backend, use Use) CloseReason {
 		return NotPrimary
 	case (use == Reading || use == Listening) && isDue(t.LostAt, 0):
 		return Unreachable
+	case use == Paused && isDue(t.StaleAt, 0):
+		return Unreachable
 	case (use == Writing || use == Finishing) && (isDue(t.LostAt, t.WriteGrace) || isDue(t.CutOffAt, 0)):
 		return Unreachable
 	}
@@ -110,7 +117,7 @@ func (c Closures) Equal(other Closures) bool {
 
 	for be := range c.troubles {
 		differs := func(use Use) bool { return c.MustClose(be, use) != other.MustClose(be, use) }
-		if _, ok := other.troubles[be]; !ok || slices.ContainsFunc([]Use{Reading, Listening, Writing, Finishing}, differs) {
+		if _, ok := other.troubles[be]; !ok || slices.ContainsFunc([]Use{Reading, Listening, Writing, Finishing, Paused}, differs) {
 			return false
 		}
 	}

@@ -39,6 +39,7 @@ type contact struct {
 	// These fields describe its current trouble, if any.
 	noticed    time.Time
 	began      time.Time // for a silent node, when it last answered
+	upSince    time.Time // zero while its checks fail
 	isStopping bool
 }
 
@@ -59,8 +60,12 @@ func (j streamJudge) decide(d *arbiter.Decision, now time.Time) {
 	for _, n := range d.Nodes {
 		c := j.nodes[n.Backend]
 		trouble := arbiter.Trouble{LostAt: j.lostAt(d, c, 0)}
-		if c.isStopping {
+		switch {
+		case c.isStopping:
 			trouble.WriteGrace = j.lostAt(d, c, shutdownTime).Sub(trouble.LostAt)
+		case !c.upSince.IsZero() && n.Backend.AnsweredAt().After(c.upSince):
+			// Time spent frozen doesn't count, since a node is briefly unready after it resumes.
+			trouble.StaleAt = j.lostAt(d, c, c.upSince.Sub(c.began))
 		}
 		d.SetTrouble(n.Backend, trouble)
 	}
@@ -91,6 +96,10 @@ func (c *contact) update(n arbiter.Node, now time.Time) {
 	}
 	if at := n.Backend.AnsweredAt(); n.TimedOut() && !at.IsZero() && at.Before(c.began) {
 		c.began = at
+	}
+	c.upSince = cmp.Or(c.upSince, now)
+	if !n.Up {
+		c.upSince = time.Time{}
 	}
 	c.isStopping = c.isStopping || n.Role == healthcheck.RoleStopped || n.Status == healthcheck.Refused
 }
