@@ -159,6 +159,7 @@ func TestOperations(t *testing.T) {
 
 	runChecklist(doc)
 
+	doc.hosts.run("n3", "ip address add 10.0.0.33/24 dev eth0 # n3 also plays the host that its node moves to")
 	doc.runExcerpt(readPages(t, "docs/operating/security.md", "docs/operating/monitoring.md", "docs/operating/maintenance.md"))
 
 	doc.text = readPages(t, "docs/operating/backups.md")
