@@ -169,6 +169,7 @@ func (c *components) wireCallbacks(g *Group) {
 		Replica:              c.replica,
 		HasCaughtUp:          c.reads.Freshness.HasCaughtUp,
 		CheckLeaderReachable: c.reads.CheckLeaderReachable,
+		IsCutOff:             c.reads.IsCutOff,
 		SlowestWrite:         c.store.Disk.SlowestInTerm,
 		LastStored:           c.store.LastIndex,
 		Transferring:         c.transport.IsTransferring,

@@ -171,3 +171,36 @@ func TestClientKeepsWaitingThroughChangeOfLeader(t *testing.T) {
 		}
 	}
 }
+
+func TestLatePacketsDoNotMakeCutOffNodeReady(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"follower", "leader"} {
+		for _, delay := range []time.Duration{500 * ms, 1500 * ms, 3 * time.Second} {
+			run(t, fmt.Sprint(role, " after ", delay), options{}, func(c *cluster) {
+				c.awaitReady(time.Minute, c.initialMembers()...)
+				time.Sleep(5 * time.Second)
+				victim := c.followers()[0]
+				if role == "leader" {
+					victim = c.leader()
+				}
+
+				// What the others have sent in the meantime arrives with its next retransmission.
+				c.partition(victim, c.initialMembers()...)
+				time.Sleep(delay)
+				c.heal()
+				c.cut(victim, c.initialMembers()...)
+
+				time.Sleep(1400*ms - delay)
+				for range 200 {
+					if c.node(victim).Group.Report().Ready {
+						c.t.Fatal("the node is ready although it cannot reach the others")
+					}
+					time.Sleep(50 * ms)
+				}
+
+				c.heal()
+				c.awaitReady(10*time.Second, victim)
+			})
+		}
+	}
+}

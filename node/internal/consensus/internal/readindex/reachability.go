@@ -2,6 +2,7 @@ package readindex
 
 import (
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -24,10 +25,22 @@ type reachability struct {
 	epoch             time.Time                     // a request's number is its send time, in nanoseconds since then
 	responded         atomic.Bool                   // set if the leader has responded since the last check
 	unreachableLeader atomic.Pointer[raft.ServerID] // the unreachable leader, if any
+
+	// These fields are for IsCutOff.
+	silentChecks atomic.Int64  // checks that were due since the last contact, whether or not they were sent
+	contactTerm  atomic.Uint64 // the term of that contact; see recordContact
+}
+
+// recordContact notes a round trip to the leader of term or, for a leader, to a majority. A leader passes the
+// highest possible term, because the election of its successor is no sign that it is back in touch.
+func (c *reachability) recordContact(term uint64) {
+	c.silentChecks.Store(0)
+	c.contactTerm.Store(term)
 }
 
 func (c *reachability) handleResponse(_ string, resp peer.ReadIndexResponse) {
 	c.responded.Store(true)
+	c.recordContact(resp.Term)
 
 	// Our log may come from a divergent history until we have an append from this leader; see follower.attempt.
 	if resp.Index != 0 && c.reader.PeerProgress.LastAppend().Term >= resp.Term {
@@ -45,7 +58,7 @@ func (c *reachability) run() {
 	defer ticker.Stop()
 
 	var leader raft.ServerID
-	var previousAppend time.Time
+	var previousAppend, previousProof time.Time
 	unanswered := 0
 	for {
 		select {
@@ -53,6 +66,13 @@ func (c *reachability) run() {
 		case <-r.Ctx.Done():
 			return
 		}
+
+		p, isLeader := r.leaderProof()
+		if isLeader && p.asOf.After(previousProof) {
+			previousProof = p.asOf
+			c.recordContact(math.MaxUint64)
+		}
+		c.silentChecks.Add(1)
 
 		current, following := r.Replica.OtherLeader()
 		lastAppend := r.PeerProgress.LastAppend().At
@@ -72,10 +92,18 @@ func (c *reachability) run() {
 		if following {
 			c.client.CloseAllExcept(string(leader))
 			c.client.Send(string(leader), uint64(time.Since(c.epoch)))
-		} else if p, isLeader := r.leaderProof(); isLeader {
+		} else if isLeader {
 			r.submit(p)
 		}
 	}
+}
+
+// IsCutOff reports whether this node has had no response from a leader for about Config.RequestTimeout. An append
+// that arrives then proves nothing, because it may be a late retransmission. The exception is a new leader's
+// first append to a follower, which would otherwise be unready for several more round trips after each election.
+func (r *Reader) IsCutOff() bool {
+	c := &r.reachability
+	return c.silentChecks.Load() > maxUnansweredChecks && r.PeerProgress.LastAppend().Term <= c.contactTerm.Load()
 }
 
 // An unreachableError reports that this node cannot connect to the leader.
