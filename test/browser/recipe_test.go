@@ -4,9 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -18,21 +15,6 @@ import (
 	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
 )
-
-// startGuideService runs the service in docs/guides/go-service.md on three nodes.
-func startGuideService(t *testing.T) *harness.Cluster {
-	t.Helper()
-	programs := t.TempDir()
-	build := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(programs, "dengine-node"))
-	build.Dir = harness.GuideService(t, "../..")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
-	}
-	if err := os.Symlink(filepath.Join(harness.Programs(t), "dengine-lb"), filepath.Join(programs, "dengine-lb")); err != nil {
-		t.Fatal(err)
-	}
-	return harness.Start(t, harness.Options{Programs: programs, Relays: true})
-}
 
 // streamResponses describes the responses to a page's requests for its event stream.
 type streamResponses struct {
@@ -62,7 +44,7 @@ func recordStreams(b *browser) *streamResponses {
 func TestGuidesLivePageFollowsFaults(t *testing.T) {
 	t.Parallel()
 	findChromium(t)
-	c := startGuideService(t)
+	c := harness.Start(t, harness.Options{Programs: harness.GuidePrograms(t, "../.."), Relays: true})
 	b := openBrowser(t, "http://"+c.Frontend+"/live")
 	streams := recordStreams(b)
 	b.do(chromedp.Reload())

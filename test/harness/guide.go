@@ -3,6 +3,7 @@ package harness
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -42,6 +43,22 @@ func GuideService(t T, root string) (dir string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
+	}
+	return dir
+}
+
+// GuidePrograms builds the service of GuideService, and returns a directory for Options.Programs.
+func GuidePrograms(t T, root string) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	build := exec.Command("go", "build", "-o", filepath.Join(dir, "dengine-node"))
+	build.Dir = GuideService(t, root)
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("go build: %v\n%s", err, out)
+	}
+
+	if err := os.Symlink(filepath.Join(Programs(t), "dengine-lb"), filepath.Join(dir, "dengine-lb")); err != nil {
+		t.Fatal(err)
 	}
 	return dir
 }
