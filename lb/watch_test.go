@@ -43,6 +43,15 @@ func (r watchRequest) send(text string) {
 	write(r.t, r.conn, fmt.Sprintf("%x\r\n%s\r\n", len(text), text))
 }
 
+// keepTalking keeps the stream from counting as silent until its connection is closed.
+func (r watchRequest) keepTalking() {
+	for range time.Tick(time.Second) {
+		if _, err := io.WriteString(r.conn, "1\r\n:\r\n"); err != nil {
+			return
+		}
+	}
+}
+
 func (r watchRequest) respond(status int, body string) {
 	const format = "HTTP/1.1 %d X\r\nDengine-Node: n\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s"
 	write(r.t, r.conn, fmt.Sprintf(format, status, len(body), body))
@@ -181,13 +190,7 @@ func TestWatchLeavesANodeThatIsSilentOrOutOfTouch(t *testing.T) {
 			w := startWatchTest(t, nil)
 			if fault == "out of touch" {
 				w.first.node.update(func(r *healthcheck.Report) { r.Role, r.Ready = healthcheck.RoleFollower, false })
-				go func() {
-					for range time.Tick(time.Second) {
-						if _, err := io.WriteString(w.first.conn, "1\r\n:\r\n"); err != nil {
-							return
-						}
-					}
-				}()
+				go w.first.keepTalking()
 			}
 
 			second := w.next()
@@ -196,6 +199,21 @@ func TestWatchLeavesANodeThatIsSilentOrOutOfTouch(t *testing.T) {
 			w.wantPage("1=a")
 		})
 	}
+}
+
+func TestWatchLeavesANodeThatGetsNoReads(t *testing.T) {
+	t.Parallel()
+	w := startWatchTest(t, nil)
+	go w.first.keepTalking()
+	wantStatus(t, do(t, client(t), "POST", "http://"+w.bal.AdminAddr()+"/drain?backend="+w.first.node.id, ""), 202)
+
+	second := w.next()
+	if second.node == w.first.node {
+		t.Error("the watch went back to the drained node")
+	}
+	second.startStream()
+	second.send(watchEvent("1", "a"))
+	w.wantPage("1=a")
 }
 
 func TestWatchIsCutOffIfItCannotBeResumed(t *testing.T) {
@@ -236,4 +254,17 @@ func TestWatchKeepsItsShareOfBackendConnections(t *testing.T) {
 	if w.next().node == w.first.node {
 		t.Error("two watches took all of a node's connections")
 	}
+}
+
+func TestWatchesLeaveTheLeaderConnectionsForUploads(t *testing.T) {
+	t.Parallel()
+	w := startWatchTest(t, func(cfg *lb.Config) { cfg.BackendConns = 8 })
+	go w.first.keepTalking()
+
+	watches := map[string]int{w.first.node.id: 1}
+	for range 2 {
+		doAsync(client(t), "GET", w.bal.url("/kv?prefix=p"), "", "Accept", "text/event-stream")
+		watches[w.next().node.id]++
+	}
+	wantEqual(t, "watches on the leader", watches["n1"], 1)
 }

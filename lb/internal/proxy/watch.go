@@ -32,7 +32,9 @@ func pickForWatch(view *routing.View, turn uint64, tried []*routing.Backend) *ro
 	}
 
 	isUsable := !view.ShouldMoveRead(leader) && !leader.Outlier.Hung()
-	if isUsable && leader.InFlight.Load() < leaderWatches {
+
+	// Uploads can only go to the leader, and share its connections for long-running requests with the watches.
+	if isUsable && leader.InFlight.Load() < min(leaderWatches, leader.Pool.MaxConns()/8) {
 		return leader
 	}
 	return leastBusy

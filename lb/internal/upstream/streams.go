@@ -25,6 +25,10 @@ var (
 // sweepInterval is how often Streams looks at each backend that has streams.
 const sweepInterval = 50 * time.Millisecond
 
+// watchMoveDelay is how long a node keeps its watches while reads go elsewhere. After an election, the nodes
+// become ready one after another, and the first must not get them all.
+const watchMoveDelay = 200 * time.Millisecond
+
 // minPause is how long a response of unknown length must wait for data to count as a stream and not a download.
 const minPause = time.Second
 
@@ -36,6 +40,8 @@ type Streams struct {
 	young     map[*stream]struct{} // responses that don't count as long-running yet
 	deserted  map[*stream]struct{} // see clientLeft
 	isSwept   bool                 // a sweep is scheduled
+
+	avoidedSince map[*routing.Backend]time.Time // see routing.View.ShouldMoveRead
 }
 
 type streamKind uint8
@@ -174,6 +180,7 @@ func (all *Streams) add(s *stream, env *Env) {
 		all.byBackend = make(map[*routing.Backend]map[*stream]struct{})
 		all.young = make(map[*stream]struct{})
 		all.deserted = make(map[*stream]struct{})
+		all.avoidedSince = make(map[*routing.Backend]time.Time)
 	}
 	if all.byBackend[s.backend] == nil {
 		all.byBackend[s.backend] = make(map[*stream]struct{})
@@ -231,11 +238,19 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 	}
 
 	for backend, streams := range all.byBackend {
+		isAvoided := view.ShouldMoveRead(backend)
+		if !isAvoided {
+			delete(all.avoidedSince, backend)
+		} else if all.avoidedSince[backend].IsZero() {
+			all.avoidedSince[backend] = time.Now()
+		}
+
 		writer := view.Writer()
 		state := backendState{
 			isStopping:  isStopping,
 			isReplaced:  backend.UnresponsiveFor(0) && writer != nil && writer != backend,
 			isCrowded:   backend.Pool.HasWaiters(),
+			isAvoided:   isAvoided && time.Since(all.avoidedSince[backend]) >= watchMoveDelay,
 			endsReaders: view.MustClose(backend, arbiter.Listening) != "",
 			endsWriters: view.MustClose(backend, arbiter.Finishing) != "",
 			endsPaused:  view.MustClose(backend, arbiter.Paused) != "",
@@ -248,6 +263,7 @@ func (all *Streams) sweep(view *routing.View, isStopping bool) {
 		}
 		if len(streams) == 0 {
 			delete(all.byBackend, backend)
+			delete(all.avoidedSince, backend)
 		}
 	}
 }
@@ -257,6 +273,7 @@ type backendState struct {
 	isStopping                           bool // the balancer is, not the backend
 	isReplaced                           bool // it is unresponsive, and another backend takes the writes
 	isCrowded                            bool // requests are waiting for a connection
+	isAvoided                            bool // reads have gone to other backends for watchMoveDelay
 	endsReaders, endsWriters, endsPaused bool // see routing.View.MustClose
 }
 
@@ -265,7 +282,7 @@ func (s *stream) check(state backendState) {
 	switch {
 	case state.isStopping && (s.kind == events || s.kind == watch) && s.isGet:
 		s.end(ErrStopping)
-	case s.isOutOfTouch(state):
+	case s.isOutOfTouch(state), state.isAvoided && s.kind == watch:
 		s.end(ErrOutOfTouch)
 	case state.isReplaced && s.isStranded():
 		s.end(ErrStranded)
