@@ -112,6 +112,7 @@ class ProtocolTest(Case):
         self.enterContext(mock.patch("time.monotonic", lambda: self.now))
         self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
         self.enterContext(mock.patch("time.time", lambda: self.now))
+        self.enterContext(mock.patch("dengine._cluster.Cluster.last_write", 0.0))  # other tests set it by the real clock
 
         self.server, self.spare = self.start_server(), self.start_server()
         self.watch = self.enterContext(dengine.Client([self.server.url, self.spare.url]).watch(""))

@@ -73,7 +73,7 @@ func identityJSON(t *testing.T, format int, logStore string) string {
 func TestDataDirInUnknownFormatIsRejected(t *testing.T) {
 	t.Parallel()
 	older := identityJSON(t, 4, "bolt")
-	newer := identityJSON(t, 7, "bolt")
+	newer := identityJSON(t, 8, "bolt")
 	otherStore := identityJSON(t, 5, "other")
 
 	for _, tt := range []struct {

@@ -126,7 +126,8 @@ func TestErrorSaysHowToFixWrongKeyCountInBackup(t *testing.T) {
 func TestNonBackupFileIsNotReportedAsVersionMismatch(t *testing.T) {
 	t.Parallel()
 	for input, want := range map[string]string{
-		`[{"key":"a","flags":0,"value":"MQ=="}]`: "one JSON object per line", // a Consul export
+		`[{"key":"a","flags":0,"value":"MQ=="}]`: "Consul export",
+		`[{"key":"a","value":"1"}]`:              "one JSON object per line",
 		"dengine backup 2 {}\n":                  "this version",
 	} {
 		_, _, err := backup.ReadState(strings.NewReader(input))
