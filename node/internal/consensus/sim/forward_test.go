@@ -236,7 +236,7 @@ func TestRetriedWriteReturnsOriginalResult(t *testing.T) {
 func TestForwardedWriteFailsOnceNodeLearnsOfItsRemoval(t *testing.T) {
 	t.Parallel()
 	patient := func(cfg *engine.Config) { cfg.WriteTimeout = time.Minute }
-	simulate(t, options{net: wan, tune: patient}, func(c *cluster) {
+	simulate(t, options{tune: patient}, func(c *cluster) {
 		leader, removed := c.leader(), c.followers()[0]
 		n := c.node(removed)
 		c.put(removed, "a", nil)
