@@ -174,14 +174,19 @@ func TestClientKeepsWaitingThroughChangeOfLeader(t *testing.T) {
 
 func TestLatePacketsDoNotMakeCutOffNodeReady(t *testing.T) {
 	t.Parallel()
-	for _, role := range []string{"follower", "leader"} {
+	for _, role := range []string{"follower", "restarted follower", "leader"} {
 		for _, delay := range []time.Duration{500 * ms, 1500 * ms, 3 * time.Second} {
 			run(t, fmt.Sprint(role, " after ", delay), options{}, func(c *cluster) {
 				c.awaitReady(time.Minute, c.initialMembers()...)
 				time.Sleep(5 * time.Second)
 				victim := c.followers()[0]
-				if role == "leader" {
+				switch role {
+				case "leader":
 					victim = c.leader()
+				case "restarted follower": // it is cut off before its first probe of the leader
+					c.kill(victim)
+					c.start(victim)
+					c.awaitReady(time.Minute, victim)
 				}
 
 				// What the others have sent in the meantime arrives with its next retransmission.

@@ -40,7 +40,7 @@ func (c *reachability) recordContact(term uint64) {
 
 func (c *reachability) handleResponse(_ string, resp peer.ReadIndexResponse) {
 	c.responded.Store(true)
-	c.recordContact(resp.Term)
+	c.recordContact(max(resp.Term, c.reader.PeerProgress.LastAppend().Term))
 
 	// Our log may come from a divergent history until we have an append from this leader; see follower.attempt.
 	if resp.Index != 0 && c.reader.PeerProgress.LastAppend().Term >= resp.Term {
@@ -71,6 +71,9 @@ func (c *reachability) run() {
 		if isLeader && p.asOf.After(previousProof) {
 			previousProof = p.asOf
 			c.recordContact(math.MaxUint64)
+		}
+		if term := r.PeerProgress.LastAppend().Term; term > c.contactTerm.Load() {
+			c.recordContact(term) // a new leader's first append counts once; see IsCutOff
 		}
 		c.silentChecks.Add(1)
 
