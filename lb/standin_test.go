@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A member simulates a server whose replicas forward writes. It answers a write with its name.
@@ -30,7 +31,14 @@ func startMember(t *testing.T, name, role string) *member {
 	m.role.Store(role)
 	m.hasQuorum.Store(true)
 
-	m.client = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, name) }))
+	// Once this port is closed, it must stay closed, but the kernel could give an ephemeral one to another test.
+	ln, err := net.Listen("tcp", harness.FreePorts(t, 1)[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	answer := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, name) })
+	m.client = &httptest.Server{Listener: ln, Config: &http.Server{Handler: answer}}
+	m.client.Start()
 	t.Cleanup(m.client.Close)
 	m.health = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch role := m.role.Load().(string); {
