@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -34,6 +36,8 @@ const (
 	// maxElapsed keeps protocol.HeaderElapsed from overflowing a time.Duration.
 	maxElapsed = 100 * 365 * 24 * time.Hour
 )
+
+var errLifetimeOver = errors.New("the watch has reached the end of its lifetime")
 
 // A watch sends the changes under a prefix as server-sent events. It reads each round only when it can send
 // it, so a slow client skips states instead of queueing them.
@@ -137,8 +141,8 @@ func (w *watch) startBody(x *httpserver.Exchange) {
 	})
 }
 
-// writeTo is the write function for httpserver.Exchange.Send. It gives no reason for ending the stream,
-// since the client learns that when it reconnects.
+// writeTo is the write function for httpserver.Exchange.Send. It cuts the response off if the node may be
+// missing changes, so that the client goes elsewhere. The client learns of any other reason when it reconnects.
 func (w *watch) writeTo(out io.Writer) error {
 	if !w.isDetached {
 		w.isDetached = true
@@ -146,7 +150,7 @@ func (w *watch) writeTo(out io.Writer) error {
 	}
 
 	lifetime := w.api.feeds.minLifetime
-	ctx, end := context.WithTimeout(w.api.node.Group.InTouch(), lifetime+rand.N(lifetime))
+	ctx, end := context.WithTimeoutCause(w.api.node.Group.InTouch(), lifetime+rand.N(lifetime), errLifetimeOver)
 	defer end()
 	defer w.conn.OnDisconnect(end)()
 
@@ -157,10 +161,16 @@ func (w *watch) writeTo(out io.Writer) error {
 		return nil
 	}
 
-	return w.follow(ctx, out)
+	err := w.follow(ctx, out)
+	for _, ordinary := range []error{errLifetimeOver, context.Canceled, consensus.ErrClosed, consensus.ErrOutOfService} {
+		if errors.Is(err, ordinary) {
+			return nil
+		}
+	}
+	return err
 }
 
-// follow sends rounds and heartbeats until ctx is done or the node goes out of service.
+// follow sends rounds and heartbeats until ctx is done, a confirmation fails or the node goes out of service.
 func (w *watch) follow(ctx context.Context, out io.Writer) error {
 	group := w.api.node.Group
 	isFirst := true
@@ -169,6 +179,9 @@ func (w *watch) follow(ctx context.Context, out io.Writer) error {
 	for ctx.Err() == nil && w.api.node.CheckInService() == nil {
 		// The state that is read next includes everything that this beat has confirmed.
 		beat := w.api.feeds.beat.Load()
+		if beat.err != nil && beat.asked.After(w.confirmed) {
+			return beat.err
+		}
 		now, index := w.state.Summarize(w.feed.scan)
 
 		if !w.at.isConsistent || w.at.seen != now.Summary {
@@ -197,7 +210,7 @@ func (w *watch) follow(ctx context.Context, out io.Writer) error {
 		w.at.since = w.at.since.UnchangedUntil(index)
 		time.Sleep(time.Until(nextRound))
 	}
-	return nil
+	return context.Cause(ctx)
 }
 
 // sendRound sends as many pages as there is memory for, which may be none. They come from a state that has

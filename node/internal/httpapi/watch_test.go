@@ -199,11 +199,42 @@ func TestWatchEndsWithoutHeartbeatsOnceTheMajorityIsLost(t *testing.T) {
 		t.Errorf("the watch on a node that stopped ended with %v, want a complete response", err)
 	}
 	rest, err := w.End()
-	if err != io.EOF {
-		t.Errorf("the watch ended with %v, want a complete response", err)
+	if err != io.ErrUnexpectedEOF {
+		t.Errorf("the watch ended with %v, want it to be cut off", err)
 	}
 	if last := rest[len(rest)-1]; last.ConfirmedMS > lost.Milliseconds()+1000 {
 		t.Errorf("the last heartbeat confirms %d ms, but the majority was lost after %v", last.ConfirmedMS, lost)
+	}
+}
+
+func TestWatchIsConfirmedAgainWhenTheLeaderChanges(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	leader := c.Leader()
+	follower := c.Others(leader)[0]
+	c.Servers[follower].API.SetWatchTimes(time.Hour, time.Hour)
+	w := harness.OpenWatch(t, c.API(follower, "/kv"))
+	first := w.Heartbeat()
+
+	c.Stop(leader)
+	if next := w.Heartbeat(); next.ConfirmedMS < first.ConfirmedMS {
+		t.Errorf("the heartbeats went back from %d to %d ms", first.ConfirmedMS, next.ConfirmedMS)
+	}
+}
+
+// With these timeouts, the node takes half a minute to count as out of touch.
+func TestWatchIsCutOffWhenALongPollWouldFail(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3, clustertest.Timeouts10s, func(c *engine.Config) { c.ReadTimeout = 2 * time.Second })
+	leader := c.Settle()
+	c.Servers[leader].API.SetWatchTimes(10*time.Millisecond, 12*time.Second)
+	w := harness.OpenWatch(t, c.API(leader, "/kv"))
+
+	for _, i := range c.Others(leader) {
+		c.Stop(i)
+	}
+	if _, err := w.End(); err != io.ErrUnexpectedEOF {
+		t.Errorf("the watch ended with %v, want it to be cut off", err)
 	}
 }
 

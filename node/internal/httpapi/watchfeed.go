@@ -3,11 +3,13 @@ package httpapi
 import (
 	"bytes"
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -37,12 +39,13 @@ type feeds struct {
 
 	mu        sync.Mutex
 	byQuery   map[listQuery]*feed
-	isBeating bool // a call to confirm is scheduled or running
+	isBeating bool // keepConfirming is running
 }
 
-// A beat is the leader's latest confirmation of this node's state.
+// A beat is the result of the latest attempt to have the leader confirm this node's state.
 type beat struct {
-	asked time.Time     // the state includes every write acknowledged before this
+	asked time.Time // if err is nil, the state includes every write acknowledged before this
+	err   error
 	next  chan struct{} // closed when the beat is replaced
 }
 
@@ -69,7 +72,7 @@ func (all *feeds) join(scan engine.Range) *feed {
 
 	if !all.isBeating {
 		all.isBeating = true
-		time.AfterFunc(all.heartbeat, all.confirm)
+		go all.keepConfirming(all.heartbeat, all.node.Group.Changed(all.node.Group.Report().Epoch))
 	}
 	return f
 }
@@ -83,31 +86,40 @@ func (all *feeds) leave(f *feed) {
 	}
 }
 
-// confirm asks the leader to confirm the state for all watches, and repeats that while there are any.
-func (all *feeds) confirm() {
-	asked := time.Now()
-	_, err := all.node.Reader(context.Background(), engine.ReadOptions{Level: engine.Linearizable})
+// keepConfirming asks the leader to confirm the state for as long as there are watches. Like a long poll,
+// it does so at an interval and whenever the node's role or leader changes.
+func (all *feeds) keepConfirming(interval time.Duration, roleChanged <-chan struct{}) {
+	for due := time.Now().Add(interval); ; {
+		select {
+		case <-time.After(time.Until(due)):
+		case <-roleChanged:
+		case <-all.node.Context().Done():
+			return
+		}
+		if all.stopIfUnwatched() {
+			return
+		}
 
-	delay := heartbeatRetryDelay
-	switch {
-	case err == nil:
-		all.publish(asked)
-		delay = all.heartbeat - time.Since(asked)
-	case all.node.CheckInService() != nil:
-		all.publish(time.Time{}) // proves nothing, but wakes the watches so that they end
-	}
+		asked := time.Now()
+		c := confirm(context.Background(), all.node, engine.ReadOptions{Level: engine.Linearizable})
+		due, roleChanged = asked.Add(interval), c.roleChanged
+		if c.err != nil {
+			due = time.Now().Add(heartbeatRetryDelay)
+		}
 
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.isBeating = len(all.byQuery) > 0
-	if all.isBeating {
-		time.AfterFunc(delay, all.confirm)
+		// That error comes without waiting for an election, which a watch must outlast.
+		if !errors.Is(c.err, consensus.ErrLeaderUnreachable) {
+			old := all.beat.Swap(&beat{asked: asked, err: c.err, next: make(chan struct{})})
+			close(old.next)
+		}
 	}
 }
 
-func (all *feeds) publish(asked time.Time) {
-	old := all.beat.Swap(&beat{asked: asked, next: make(chan struct{})})
-	close(old.next)
+func (all *feeds) stopIfUnwatched() bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	all.isBeating = len(all.byQuery) > 0
+	return !all.isBeating
 }
 
 // A feed lets the watches with the same query share their rounds, so that a change is encoded once.
