@@ -178,6 +178,10 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 	}
 
 	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
+	start(t, c.URL, "kv", "delete", "--if-match", "", "v/n").wantExit(1, "")
+	start(t, c.URL, "kv", "put", "--if-match", `"`+etag+`"`, "v/n", "1").wantExit(0, "")
+
+	etag = start(t, c.URL, "kv", "get", "--etag", "v/n").line()
 	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").wantExit(0, "")
 }
 
