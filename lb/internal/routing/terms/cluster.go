@@ -232,8 +232,8 @@ func (ch clusterChoice) filterReport(r healthcheck.Report) healthcheck.Report {
 	switch {
 	case r.SucceededBy != "":
 		reason = "cluster " + r.SucceededBy + " has succeeded its cluster " + r.Cluster +
-			`; it may have the only copy of some writes, so save them with "dengine-node backup --stale --out FILE" ` +
-			`before you move its data aside. To reapply them, see "Old nodes that return" in docs/operating/fences.md`
+			`; it may have the only copy of some writes, so save them with "dengine-node backup --stale --format json --out FILE" ` +
+			`before you move its data aside. To reapply them, see "Finding lost writes" in docs/operating/fences.md`
 	case r.Cluster == "" || r.Cluster == ch.id:
 		return r
 	case ch.id == "":

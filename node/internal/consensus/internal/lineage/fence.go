@@ -104,8 +104,8 @@ func (g *Guard) reportFence() {
 	index, term := g.lastEntry()
 	if index > f.Successor.Index || term > f.Successor.Term { // we have entries that the successor may be missing
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
-			`save them to a new file first by running "backup --stale" on this node, ` +
-			`and reapply them as described under "Old nodes that return" in docs/operating/fences.md. `
+			`save them to a new file first by running "backup --stale --format json" on this node, ` +
+			`and reapply them as described under "Finding lost writes" in docs/operating/fences.md. `
 	}
 	reason += fmt.Sprintf("To join the new cluster, stop this node, move the data in %s aside and restart it. "+
 		`To keep the old cluster instead, follow the steps under "Lifting a fence" in docs/operating/fences.md`,
