@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -49,6 +51,20 @@ func (e Event) String() string {
 	return strings.Join(words, " ")
 }
 
+// ApplyTo updates a copy of the watched keys and their values.
+func (e Event) ApplyTo(values map[string]string) {
+	if e.Reset {
+		clear(values)
+	}
+	for _, it := range e.Items {
+		if it.Found {
+			values[it.Key] = it.Value
+		} else {
+			delete(values, it.Key)
+		}
+	}
+}
+
 // OpenWatch requests a stream from url, and fails the test unless it gets one. Each header has the form
 // "Name: value". Reads fail after WaitTimeout.
 func OpenWatch(tb testing.TB, url string, headers ...string) *Watch {
@@ -76,10 +92,22 @@ func OpenWatch(tb testing.TB, url string, headers ...string) *Watch {
 	return &Watch{resp, tb, bufio.NewReader(resp.Body)}
 }
 
-// Next returns the next event. The error is io.EOF only if the response ended cleanly between two events.
-func (w *Watch) Next() (e Event, err error) {
+// ErrBadEvent means that an event's data is not valid JSON.
+var ErrBadEvent = errors.New("invalid event")
+
+// Next is like ReadEvent, but fails the test if the event is invalid.
+func (w *Watch) Next() (Event, error) {
+	e, err := ReadEvent(w.lines)
+	if errors.Is(err, ErrBadEvent) {
+		w.tb.Fatal(err)
+	}
+	return e, err
+}
+
+// ReadEvent returns a watch's next event. The error is io.EOF only if the response ended cleanly between two events.
+func ReadEvent(body *bufio.Reader) (e Event, err error) {
 	for {
-		line, err := w.lines.ReadString('\n')
+		line, err := body.ReadString('\n')
 		if err == io.EOF && line+e.ID != "" {
 			err = io.ErrUnexpectedEOF
 		}
@@ -94,7 +122,7 @@ func (w *Watch) Next() (e Event, err error) {
 			e.Name = value
 		case "data":
 			if err := json.Unmarshal([]byte(value), &e); err != nil {
-				w.tb.Fatalf("decode %.300s: %v", value, err)
+				return e, fmt.Errorf("%w %.300s: %w", ErrBadEvent, value, err)
 			}
 		}
 	}

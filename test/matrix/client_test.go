@@ -30,6 +30,8 @@ type client struct {
 	bellWrites int64         // the bell's number of writes, as last seen by pollChanges
 
 	stream   stream
+	replica  replica
+	acks     *ackLog       // see trial.acks
 	troubled *nodeSet      // see trial.troubled
 	slowest  time.Duration // the longest step so far
 
@@ -73,6 +75,9 @@ func (c *client) pause(ctx context.Context) bool {
 	}
 
 	end := time.Now().Add(rand.N(maxPause))
+	if c.row.is(busy) {
+		end = time.Now().Add(pollInterval)
+	}
 	for ctx.Err() == nil && !c.hurried.Load() && !c.due.Swap(false) && time.Now().Before(end) {
 		time.Sleep(rand.N(pollInterval)) // random, so that the clients don't proceed in lockstep
 	}

@@ -67,6 +67,7 @@ func seed(t *testing.T, c *conn) (etag string) {
 		puts(doomedKeys, doomedKey, func(int) string { return "" }),
 		req("PUT /kv/bell"),
 		req("PUT /kv/news").with("0"),
+		req("PUT /kv/watched/news").with("0"),
 		req("PUT /kv/large").with(large),
 		req("PUT /kv/medium").with(medium),
 		req("PUT /kv/small").with(small),

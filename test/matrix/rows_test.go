@@ -28,6 +28,8 @@ const (
 	streamed       // the handler's response is too large to be sent in one piece
 	flushed        // the handler sends its headers before it uses the node
 	follows        // the client keeps a stream open; see streams_test.go
+	watches        // the stream is a watch; see watches_test.go
+	busy           // the client hardly pauses
 	failFast
 )
 
@@ -161,4 +163,10 @@ var rows = []row{
 	{"event stream, detached", follows | ordinary, follow("GET /events/news?detached", eventStream)},
 	{"WebSocket", follows | ordinary, follow("GET /socket/news", webSocket)},
 	{"WebSocket, detached", follows | ordinary, follow("GET /socket/news?detached", webSocket)},
+
+	// Watches.
+	{"write the watched keys", writes | busy, writeWatched},
+	{"watch", follows | watches, plainWatch("GET /kv?prefix=watched/")},
+	{"watch in pages", follows | watches, plainWatch("GET /kv?prefix=watched/&limit=1")},
+	{"Mirror", follows | watches, checkMirror},
 }

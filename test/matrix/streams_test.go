@@ -160,7 +160,8 @@ func (c *client) show(message string) error {
 func (tr *trial) publish() error {
 	defer tr.balancer.close() // it may be idle for longer than the balancer allows
 	tr.edition++
-	_, err := tr.balancer.do(req("PUT /kv/news").with(strconv.FormatInt(tr.edition, 10)))
+	body := fmt.Sprintf(`{"then":[{"put":"news","value":"%d"},{"put":"watched/news","value":"%[1]d"}]}`, tr.edition)
+	_, err := tr.balancer.do(req("POST /kv/txn").with(body))
 	return err
 }
 

@@ -50,6 +50,7 @@ type trial struct {
 	clients  []*client
 	rings    atomic.Int64 // number of successful calls to ring
 	edition  int64        // of the news that streams follow
+	acks     ackLog       // of the writes to the watched keys
 	troubled nodeSet      // nodes whose streams may end because of the current fault
 
 	failed  *harness.Process // a node that must not be asked anything, because it may be frozen
@@ -90,11 +91,15 @@ func newTrial(t *testing.T, f fault, o harness.Options, secure bool) *trial {
 		}
 		for i := range n {
 			key := fmt.Sprintf("client%03d", len(tr.clients))
-			cl := &client{conn: conn{endpoint: balancer}, row: r, key: key, etag: etag, rings: &tr.rings, troubled: &tr.troubled}
+			cl := &client{
+				conn: conn{endpoint: balancer}, row: r, key: key, etag: etag,
+				rings: &tr.rings, acks: &tr.acks, troubled: &tr.troubled,
+			}
 			if r.is(follows) {
 				cl.stream.home = c.Nodes[i].Name
 			}
 			t.Cleanup(cl.close)
+			t.Cleanup(cl.closeMirror)
 			tr.clients = append(tr.clients, cl)
 		}
 	}
@@ -124,6 +129,8 @@ func secureOptions(t *testing.T, o *harness.Options, useTLS bool) (token string)
 
 // start starts the clients and waits until each has completed a step.
 func (tr *trial) start() {
+	tr.spreadWatches()
+
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for _, c := range tr.clients {
