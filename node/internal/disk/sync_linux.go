@@ -67,6 +67,11 @@ func PunchHole(f *os.File, offset, length int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 }
 
+// Allocate gives f disk space for its first length bytes, without changing its size.
+func Allocate(f *os.File, length int64) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, length)
+}
+
 // DropCache evicts length bytes of f starting at offset from the page cache. If length is zero, the
 // range extends to the end of the file. f must already be synced.
 //

@@ -23,6 +23,9 @@ func WriteOut(f *os.File) error { return f.Sync() }
 // PunchHole is not supported on this platform.
 func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
 
+// Allocate is not supported on this platform.
+func Allocate(*os.File, int64) error { return errors.ErrUnsupported }
+
 // DropCache is a no-op on this platform.
 func DropCache(*os.File, int64, int64) error { return nil }
 

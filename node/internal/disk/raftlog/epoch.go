@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"os"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -100,8 +99,7 @@ func (l *Log) StartJournal(reserve uint64) error {
 	if err != nil {
 		return err
 	}
-	// MarkJournaled syncs the new name.
-	if err := os.Mkdir(l.segments.dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+	if err := l.segments.makeDir(); err != nil {
 		return errors.Join(err, f.Close())
 	}
 	if err := l.checkpoint(); err != nil {

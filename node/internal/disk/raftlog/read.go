@@ -11,7 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrClosed is returned by a read that was still waiting for a descriptor when the log was closed.
+// ErrClosed is returned by a read that was still waiting for a descriptor when the log was closed, and
+// by a write that has stopped waiting for space.
 var ErrClosed = errors.New("the log is closed")
 
 // GetLog implements raft.LogStore. It returns an error if the entry is damaged. If the process is out of

@@ -1,7 +1,9 @@
 package raftlog
 
 import (
+	"bytes"
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -9,13 +11,12 @@ import (
 	"os"
 	"slices"
 
-	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/raft"
 )
 
 // replayJournal loads the rows that only the journal holds into memory. It writes nothing.
-func (l *Log) replayJournal() error {
+func (l *Log) replayJournal(wrapSegment func(*os.File) io.ReaderAt) error {
 	segments, err := l.segments.load(l.dir)
 	if err != nil {
 		return datadir.Unreadable(l.dir.Path, l.segments.dir, err)
@@ -30,7 +31,7 @@ func (l *Log) replayJournal() error {
 
 	path := l.dir.File(journalFileName)
 	journaled := l.dir.Identity().Journaled()
-	ring, err := readFromDisk(path, journalBytes)
+	ring, err := readRing(path)
 	if errors.Is(err, os.ErrNotExist) && !journaled { // StartJournal was interrupted, so there were no records
 		return nil
 	}
@@ -43,11 +44,17 @@ func (l *Log) replayJournal() error {
 		records = append(records, record)
 	}
 	segments = slices.DeleteFunc(segments, func(id segmentID) bool { return id.epoch != l.epoch.hash() })
-	for _, id := range segments[max(0, countUpTo(segments, last+1)-1):] {
-		b, err := readFromDisk(l.segments.path(id), 0)
+	for i := max(0, countUpTo(segments, last+1)-1); i < len(segments); i++ {
+		id := segments[i]
+		b, bad, err := readSegment(l.segments.path(id), wrapSegment)
+		// Records that are lost from any other segment leave a gap. Those at the end could pass for torn.
+		if err == nil && bad.err != nil && i == len(segments)-1 && bad.offset >= l.accountedBytes(id, b, last) {
+			err = bad.err
+		}
 		if err != nil {
 			return datadir.Unreadable(l.dir.Path, l.segments.path(id), err)
 		}
+
 		for offset, record := range recordsAfter(last, b, l.epoch, inSegment) {
 			l.segments.add(id, toRows(record, id, offset)...)
 			records = append(records, record)
@@ -85,12 +92,8 @@ func countUpTo(segments []segmentID, index uint64) int {
 // If that is a missing segment with earlier records, only their rows know its name.
 func (l *Log) endPaths() string {
 	ids := slices.Clone(l.suspects)
-	index, _ := l.lastCheckpointed() // zero on error
-	for row := new(raft.Log); l.getRow(index, row) == nil; index-- {
-		if ref, ok := referenceIn(row); ok {
-			ids = append(ids, ref.segment)
-			break
-		}
+	if ref, ok := l.lastReference(); ok {
+		ids = append(ids, ref.segment)
 	}
 
 	var paths []string
@@ -99,6 +102,39 @@ func (l *Log) endPaths() string {
 	}
 	slices.Sort(paths)
 	return l.paths(slices.Compact(paths)...)
+}
+
+// lastReference returns the newest reference in raft-boltdb, if there is one.
+func (l *Log) lastReference() (reference, bool) {
+	index, _ := l.lastCheckpointed() // zero on error
+	for row := new(raft.Log); l.getRow(index, row) == nil; index-- {
+		if ref, ok := referenceIn(row); ok {
+			return ref, true
+		}
+	}
+	return reference{}, false
+}
+
+// accountedBytes returns how much of a segment cannot hide a record after index last, going by the
+// references to it and the headers of its records.
+func (l *Log) accountedBytes(id segmentID, file []byte, last uint64) (n int64) {
+	if ref, ok := l.lastReference(); ok && ref.segment == id {
+		n = ref.offset + ref.length
+	}
+
+	for at := 0; at+entriesOffset <= len(file); at += blockBytes {
+		header := file[at : at+entriesOffset]
+		if !bytes.HasPrefix(header, l.epoch[:]) {
+			continue
+		}
+		switch first := binary.LittleEndian.Uint64(header[indexOffset:]); {
+		case first <= last:
+			n = max(n, int64(at)+indexOffset+int64(binary.LittleEndian.Uint32(header[lengthOffset:])))
+		case first == last+1, decodeRecord(file[at:], l.epoch, inSegment) != nil: // which would reveal a gap
+			n = max(n, int64(at))
+		}
+	}
+	return n
 }
 
 // recordsAfter yields the intact records in file that have epoch e and start after index last, along
@@ -129,35 +165,4 @@ func joinRecords(last uint64, records [][]*raft.Log) (logs []*raft.Log, err erro
 
 func gapError(found, want uint64) error {
 	return fmt.Errorf("the log continues with entry %d instead of entry %d", found, want)
-}
-
-// readFromDisk returns what the disk holds of the file at path, which must be at least minBytes. The page
-// cache may hold more, if the node was killed before an fsync or the fsync failed.
-func readFromDisk(path string, minBytes int64) ([]byte, error) {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close() // nothing was written
-
-	if err := f.Sync(); err != nil {
-		return nil, err
-	}
-	if err := disk.DropCache(f, 0, 0); err != nil {
-		return nil, err
-	}
-
-	info, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	if info.Size() < minBytes {
-		return nil, fmt.Errorf("the file has %d bytes instead of %d", info.Size(), minBytes)
-	}
-	b := make([]byte, info.Size())
-	n, err := f.ReadAt(b, 0)
-	if errors.Is(err, io.EOF) && int64(n) >= minBytes { // even its length was only in the cache
-		err = nil
-	}
-	return b[:n], err
 }

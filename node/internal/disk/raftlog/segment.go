@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/files/durable"
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
 )
@@ -146,7 +145,8 @@ func (l *Log) prepareSegment(first uint64) error {
 			return err
 		}
 		err := l.createSegment(segmentID{first, l.epoch.hash()})
-		if isAnyOf(err, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT) {
+		lacksResources := isAnyOf(err, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT)
+		if lacksResources && failedOp(err) != "sync" {
 			return l.closeSegment()
 		}
 		return err
@@ -156,14 +156,15 @@ func (l *Log) prepareSegment(first uint64) error {
 // createSegment opens a new segment and syncs its name. The caller must hold appendMu.
 func (l *Log) createSegment(id segmentID) error {
 	l.hasRecords = true // even an empty segment tells replay how far the log went
-	err := l.retryWhileFull(0, func() (err error) {
-		l.segment, err = os.OpenFile(l.segments.path(id), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err := l.segments.makeDir(); err != nil {
 		return err
-	})
+	}
+	f, err := os.OpenFile(l.segments.path(id), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
 
+	l.segment = f
 	l.segmentLimit = int64(min(l.maxSegmentBytes, disk.Free(l.segments.dir)/minSegmentsFree))
 	l.segments.setOpen(id)
 	return durable.SyncDir(l.segments.dir)
@@ -186,7 +187,7 @@ func (l *Log) closeSegment() error {
 // hold appendMu.
 func (l *Log) writeToSegment(logs []*raft.Log) error {
 	id, offset := l.segments.end()
-	err := l.retryWhileFull(recordBytes(logs), func() error {
+	err := l.retryWhileFull(func() error {
 		var pieces [][]byte
 		l.record, pieces = encodeRecord(l.record, l.epoch, logs, inSegment)
 		return disk.WriteAllAt(l.segment, pieces, offset)
@@ -200,27 +201,4 @@ func (l *Log) writeToSegment(logs []*raft.Log) error {
 
 	l.segments.add(id, toRows(logs, id, offset)...)
 	return nil
-}
-
-// retryWhileFull calls write, which takes size bytes, for as long as it fails because the disk is full.
-// The log leaves room for the appends that are under way, but another program can take it. Unlike a
-// failed fsync, such a write loses nothing, so the disk only has to count as stalled for a while.
-//
-// It gives up if the disk keeps reporting enough space, because nothing would tell the operator why.
-func (l *Log) retryWhileFull(size int64, write func() error) error {
-	for unexplained := 0; ; {
-		err := write()
-		if !errors.Is(err, syscall.ENOSPC) {
-			return err
-		}
-
-		if disk.Free(l.segments.dir) < uint64(size)+disk.MinFreeBytes {
-			unexplained = 0
-		} else if unexplained++; unexplained == 2 {
-			return err
-		}
-		if !clock.Sleep(l.ctx, retryDelay) {
-			return err
-		}
-	}
 }

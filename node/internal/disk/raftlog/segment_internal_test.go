@@ -3,6 +3,7 @@ package raftlog
 import (
 	"bytes"
 	"errors"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -12,7 +13,6 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
@@ -329,30 +329,88 @@ func TestLogWorksWithoutFreeDescriptors(t *testing.T) {
 	wantLarge(t, startLog(t, dir), 2, 22)
 }
 
-func TestAppendWaitsWhileAnotherProgramFillsDisk(t *testing.T) {
-	disks := harness.NewSmallDisks(t)
-	path := t.TempDir()
-	disks.Mount(path, 8<<10)
-	dir, err := datadir.Open(filepath.Join(path, "n1"), "n1")
-	must(t, err)
-	defer dir.Close()
+func TestRemovedEmptyDirectoryIsCreatedAgain(t *testing.T) {
+	t.Parallel()
+	dir := openDir(t)
 	log := startLog(t, dir)
-	defer func() { log.Close() }()
-	appendLarge(t, log, 2, 2)
-	segment := segmentFiles(t, dir)[0]
-	before := allocatedBytes(t, segment)
+	must(t, os.Remove(log.segments.dir))
 
-	filler := filepath.Join(path, "filler")
-	must(t, os.WriteFile(filler, make([]byte, disk.Free(path)-largeBytes/2), 0o600))
-	appended := make(chan error, 1)
-	go func() { appended <- log.StoreLog(largeEntry(3)) }()
-	if !harness.Within(harness.WaitTimeout, func() bool { return disk.Free(path) == 0 && allocatedBytes(t, segment) > before }) {
-		t.Fatal("the append did not use up the disk")
-	}
-
-	must(t, os.Remove(filler))
-	must(t, harness.Receive(t, "the append", appended))
+	appendLarge(t, log, 2, 3)
 	must(t, log.Close())
-	log = startLog(t, dir)
-	wantLarge(t, log, 2, 3)
+	if got := len(segmentFiles(t, dir)); got != 1 {
+		t.Errorf("%d segments, want 1", got)
+	}
+	wantLarge(t, startLog(t, dir), 2, 3)
+}
+
+// badDisk fails every read that includes the byte at offset.
+type badDisk struct {
+	*os.File
+	offset int64
+}
+
+func (d badDisk) ReadAt(b []byte, offset int64) (int, error) {
+	if offset <= d.offset && d.offset < offset+int64(len(b)) {
+		return 0, &os.PathError{Op: "read", Path: d.Name(), Err: syscall.EIO}
+	}
+	return d.File.ReadAt(b, offset)
+}
+
+// A block that replay does not need is left to Scan, whose caller may have a snapshot. Any other must not
+// pass for a torn record, even if the end marker is behind.
+func TestReplayOnlySkipsUnreadableBlocksThatHideNothing(t *testing.T) {
+	t.Parallel()
+	const record = largeBytes + blockBytes // entries 2 to 4 are in the first segment
+	for name, tt := range map[string]struct {
+		checkpointed, last uint64
+		compacted          bool // whether a small entry is all that is left of the checkpointed ones
+		offset             int64
+		wantRefused        bool
+	}{
+		"header of an old record":       {checkpointed: 3, last: 4, offset: 0},
+		"header of the last old record": {checkpointed: 4, last: 4, offset: 2 * record},
+		"end of a compacted record":     {checkpointed: 3, last: 4, compacted: true, offset: 2*record - 1},
+		"header of a compacted record":  {checkpointed: 3, last: 5, compacted: true, offset: record},
+		"header of a new record":        {checkpointed: 2, last: 4, offset: record, wantRefused: true},
+		"header of the last record":     {checkpointed: 3, last: 4, offset: 2 * record, wantRefused: true},
+		"end of the last record":        {checkpointed: 3, last: 4, offset: 3*record - 1, wantRefused: true},
+		"end of an earlier segment":     {checkpointed: 3, last: 5, offset: 3*record - 1, wantRefused: true},
+	} {
+		dir := openDir(t)
+		log := startLog(t, dir)
+		oldEnd := harness.Directory{endFileName: harness.ReadDir(t, dir.Path)[endFileName]}
+		appendLarge(t, log, 2, tt.checkpointed)
+		next := tt.checkpointed + 1
+		if tt.compacted {
+			must(t, log.StoreLogs(entries(next, next)))
+			must(t, log.DeleteRange(1, tt.checkpointed))
+			next++
+		}
+		must(t, log.transact(opCheckpoint, log.checkpoint))
+		appendLarge(t, log, next, tt.last)
+		must(t, log.Close())
+		oldEnd.Write(t, dir.Path)
+
+		segment := segmentFiles(t, dir)[0]
+		log, err := Open(dir, Options{wrapSegment: func(f *os.File) io.ReaderAt {
+			if f.Name() == segment {
+				return badDisk{f, tt.offset}
+			}
+			return f
+		}})
+		if refused := err != nil; refused != tt.wantRefused {
+			t.Errorf("%s: error = %v, want one: %t", name, err, tt.wantRefused)
+		}
+		if err != nil {
+			if !strings.Contains(err.Error(), segment) {
+				t.Errorf("%s: error = %v, want it to mention %s", name, err, segment)
+			}
+			continue
+		}
+
+		if last, _ := log.LastIndex(); last != tt.last {
+			t.Errorf("%s: last index = %d, want %d", name, last, tt.last)
+		}
+		must(t, log.Close())
+	}
 }

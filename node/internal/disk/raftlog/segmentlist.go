@@ -74,6 +74,20 @@ func (s *segmentList) load(dir *datadir.Dir) (ids []segmentID, err error) {
 	return ids, durable.SyncDir(s.dir) // if the node was killed, the last name may only be in the page cache
 }
 
+// makeDir creates the segments' directory if it is missing, as it also is after a cleanup of empty ones.
+func (s *segmentList) makeDir() error {
+	if err := os.Mkdir(s.dir, 0o700); errors.Is(err, os.ErrExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+
+	if err := durable.SyncDir(filepath.Dir(s.dir)); err != nil {
+		return errors.Join(err, os.Remove(s.dir)) // or the next call would rely on its name
+	}
+	return nil
+}
+
 // add records that the log needs the given parts of a segment, unless their entries are already listed.
 func (s *segmentList) add(id segmentID, extents ...extent) {
 	s.mu.Lock()

@@ -180,7 +180,7 @@ func (l *Log) writeRecord(logs []*raft.Log, size int64, p placement) (err error)
 	if p == inSegment {
 		err = l.writeToSegment(logs)
 	} else {
-		err = l.writeToRing(logs, position)
+		err = l.retryWhileFull(func() error { return l.writeToRing(logs, position) })
 	}
 	if err != nil {
 		return err

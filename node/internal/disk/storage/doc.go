@@ -33,7 +33,8 @@
 //
 // Deleted entries give up their space when a snapshot may need it. The node punches holes in the
 // open file, because a compacted copy would need the very space that is missing. ReleaseSpace
-// explains why this is safe.
+// explains why this is safe. The node also gives up a spare (spare.go), which lets it take that
+// snapshot if another program has filled the disk before anything could be deleted.
 //
 // Large writes and deletions must not delay appends on the same disk. Unless they are urgent,
 // snapshots are written in chunks with pauses in between. The log is compacted in the background,

@@ -20,7 +20,7 @@ const (
 	FaultFile    = "fault"  // file name within the data directory
 	faultHang    = "hang"   // writes block until the line is removed, then succeed
 	faultError   = "error"  // writes fail with EIO
-	faultNoSpace = "enospc" // writes fail with ENOSPC
+	faultNoSpace = "enospc" // fsyncs fail with ENOSPC
 	faultSlow    = "slow"   // writes are delayed by the given duration
 	faultClock   = "clock"  // the wall clock jumps ahead by the given duration; see package clock
 )
@@ -57,7 +57,7 @@ func injectFault(dir string) error {
 	case faults[faultError] != "":
 		return &os.PathError{Op: "write", Path: path, Err: syscall.EIO}
 	case faults[faultNoSpace] != "":
-		return &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC}
+		return &os.PathError{Op: "sync", Path: path, Err: syscall.ENOSPC}
 	}
 
 	if losesWrites() {

@@ -1,0 +1,67 @@
+package storage
+
+import (
+	"errors"
+	"os"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+)
+
+// spareFile is the spare's file name within the data directory.
+const spareFile = "log.spare"
+
+// A spare is disk space that is set aside while there is plenty. Only a snapshot can free the log, and
+// it needs space first, so a node could not otherwise recover from another program filling the disk.
+//
+// The space lies beyond the end of an empty file, which therefore costs nothing to copy, and can be
+// deleted at any time. If the file is not empty, it isn't ours.
+type spare struct {
+	path   string
+	failed atomic.Bool // set once growing has failed, as with a quota or without support from the file system
+}
+
+func spareIn(dir *datadir.Dir) *spare { return &spare{path: dir.File(spareFile)} }
+
+// size returns the number of bytes that are set aside. ok is false if the file isn't ours.
+func (s *spare) size() (bytes uint64, ok bool) {
+	info, err := os.Lstat(s.path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 {
+		return 0, errors.Is(err, os.ErrNotExist)
+	}
+	return uint64(info.Sys().(*syscall.Stat_t).Blocks) * 512, true
+}
+
+// grow sets aside the given number of bytes in total, if it can.
+func (s *spare) grow(bytes uint64) {
+	if size, ok := s.size(); !ok || bytes < size+disk.MinFreeBytes || s.failed.Load() {
+		return
+	}
+
+	f, err := os.OpenFile(s.path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return
+	}
+	defer f.Close() // nothing was written
+
+	if disk.Allocate(f, int64(bytes)) != nil {
+		s.failed.Store(true)
+		_ = f.Truncate(0) // release tries again
+	}
+}
+
+// release returns the space to the file system. If that fails, the caller finds the disk still full.
+func (s *spare) release() {
+	if size, _ := s.size(); size < disk.MinFreeBytes {
+		return
+	}
+
+	f, err := os.OpenFile(s.path, os.O_WRONLY|os.O_TRUNC, 0)
+	if err != nil {
+		return
+	}
+	defer f.Close() // nothing was written
+	_ = f.Sync()    // some file systems only free the space after a sync
+}
