@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -39,10 +40,12 @@ type OverloadResult struct {
 	Flaps     int           // times a leader lost its lease and failed /primary without stepping down
 	NotReady  []string      // failed responses from the balancer's /readyz
 	Causes    []string      // log lines about elections
-	Cores     float64       // the leader's CPU usage before the overload; idle cluster only
 	Stall     time.Duration // longest time without a successful write
 	Writes    int
 	Failed    int // includes both reads and writes
+
+	// The CPU usage before the overload of the idle leader, and of one at ReferenceWriteRate. Only the idle cluster has these.
+	Cores, ReferenceCores float64
 }
 
 // electionLogField appears in every log line that explains why an election started or a leader
@@ -59,12 +62,7 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 	results := []OverloadResult{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", o.WriteRate)}}
 
 	if o.IdleDuration > 0 {
-		usage, err := procstat.New(idle.Leader().PID()).Measure(func() { time.Sleep(o.IdleDuration) })
-		if err != nil {
-			t.Fatal(err)
-		}
-		results[0].Cores = usage.Servers
-		t.Logf("the idle leader uses %.1f %% of a processor", 100*usage.Servers)
+		results[0].Cores, results[0].ReferenceCores = o.measureIdleLeader(t, idle, active)
 	}
 
 	l := loadgen.Start(active.Frontend, nil, LoadProfile(o.WriteRate, 10))
@@ -100,6 +98,29 @@ func (o Overload) Measure(t harness.T) []OverloadResult {
 	total := l.Total()
 	results[1].Writes, results[1].Failed = total.Writes, total.Errors
 	return results
+}
+
+// ReferenceWriteRate is the number of writes per second with which an idle leader is compared.
+const ReferenceWriteRate = 100
+
+// measureIdleLeader returns the CPU usage of both clusters' leaders over the same period, while only the second gets
+// requests. Their ratio depends far less on the machine than either of them.
+func (o Overload) measureIdleLeader(t harness.T, idle, active *harness.Cluster) (cores, referenceCores float64) {
+	t.Helper()
+	l := loadgen.Start(active.Frontend, nil, LoadProfile(ReferenceWriteRate, 10))
+	defer l.StopClients()
+	WaitForWrites(t, l, warmUpWrites)
+
+	var reference procstat.Usage
+	var referenceErr error
+	meter := procstat.New(active.Leader().PID())
+	usage, err := procstat.New(idle.Leader().PID()).Measure(func() {
+		reference, referenceErr = meter.Measure(func() { time.Sleep(o.IdleDuration) })
+	})
+	if err := errors.Join(err, referenceErr); err != nil {
+		t.Fatal(err)
+	}
+	return usage.Servers, reference.Servers
 }
 
 // watchReadiness polls the balancer's /readyz until the deadline and returns any failures.

@@ -3,7 +3,7 @@
 // Run it with "make steady".
 //
 // It exits with status 1 if a cluster has more than one election, a balancer fails /readyz, or the
-// idle leader uses too much CPU. With --pause, one election per node is allowed, but no request may
+// idle leader uses too much CPU compared with a busy one. With --pause, one election per node is allowed, but no request may
 // fail.
 package main
 
@@ -24,8 +24,8 @@ import (
 // Per-cluster limits.
 const (
 	maxElections           = 1
-	maxElectionsWithPauses = 3    // each node has to adapt to the pauses separately
-	maxIdleCores           = 0.04 // CPU usage of an idle leader
+	maxElectionsWithPauses = 3   // each node has to adapt to the pauses separately
+	maxIdleRatio           = 0.3 // an idle leader's CPU usage, relative to one at failover.ReferenceWriteRate
 )
 
 func main() {
@@ -75,7 +75,7 @@ func report(w io.Writer, overload failover.Overload, results []failover.Overload
 	for _, r := range results {
 		row := []string{r.Cluster, fmt.Sprint(r.Elections), fmt.Sprint(r.Flaps), "", "", "", fmt.Sprint(len(r.NotReady))}
 		if r.Cores > 0 {
-			row[3] = fmt.Sprintf("%.1f %%", 100*r.Cores)
+			row[3] = fmt.Sprintf("%.1f %%, or %.2f of that at %d writes/s", 100*r.Cores, r.Cores/r.ReferenceCores, failover.ReferenceWriteRate)
 		}
 		if r.Writes > 0 {
 			row[4] = r.Stall.Round(time.Millisecond).String()
@@ -96,9 +96,9 @@ func report(w io.Writer, overload failover.Overload, results []failover.Overload
 			problems = append(problems, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s",
 				r.Cluster, len(r.NotReady), r.NotReady[0]))
 		}
-		if r.Cores > maxIdleCores {
-			problems = append(problems, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%",
-				r.Cluster, 100*r.Cores, 100*maxIdleCores))
+		if r.Cores > maxIdleRatio*r.ReferenceCores {
+			problems = append(problems, fmt.Sprintf("%s: the leader used %.2f of the CPU time of one at %d writes/s, limit is %.2f",
+				r.Cluster, r.Cores/r.ReferenceCores, failover.ReferenceWriteRate, maxIdleRatio))
 		}
 	}
 

@@ -12,7 +12,8 @@ func TestOverloadReportShowsResultsAndExceededLimits(t *testing.T) {
 	t.Parallel()
 	overload := failover.Overload{Loops: 30, Duration: 10 * time.Minute}
 	idle := failover.OverloadResult{
-		Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"},
+		Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, ReferenceCores: 0.1,
+		Causes: []string{"n2: no heartbeat from the leader"},
 	}
 	active := failover.OverloadResult{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
 
@@ -21,7 +22,7 @@ func TestOverloadReportShowsResultsAndExceededLimits(t *testing.T) {
 		t.Errorf("report() returned an error although all results were within their limits: %v", err)
 	}
 	for _, want := range []string{
-		"| idle | 1 | 2 | 2.0 % |",
+		"| idle | 1 | 2 | 2.0 %, or 0.20 of that at 100 writes/s |",
 		"| 100 writes/s | 0 | 0 |  | 1.234s | 0, with 60000 writes |",
 		"idle: n2: no heartbeat from the leader",
 	} {
@@ -41,7 +42,7 @@ func TestOverloadReportShowsResultsAndExceededLimits(t *testing.T) {
 	if err == nil {
 		t.Fatal("report() succeeded although results exceeded their limits, want an error")
 	}
-	for _, want := range []string{"100 writes/s: 2 elections", "5.0 % of a core"} {
+	for _, want := range []string{"100 writes/s: 2 elections", "0.50 of the CPU time"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("report error = %q, want it to contain %q", err, want)
 		}
