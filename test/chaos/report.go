@@ -34,6 +34,7 @@ type Row struct {
 	Reads            int           `json:"reads"`
 	Acked            int           `json:"acknowledged"` // acknowledged writes
 	Unknown          int           `json:"unknown"`      // writes with an unknown outcome
+	Copies           int           `json:"copies"`       // states that the watchers recorded
 	Elections        uint64        `json:"elections"`    // new terms, excluding those skipped by a recovery
 	Snapshots        int           `json:"snapshots"`    // snapshots installed by followers
 	Faults           int           `json:"faults"`
@@ -68,6 +69,7 @@ func (r *round) row(healthy float64) Row {
 	out := newRow(r.Setup)
 	out.Operations, out.HealthyPerSecond, out.LongestStall = len(ops), math.Round(healthy), ops.LongestStall(workload.Timeout)
 	out.Unknown, out.Reasons = r.load.Failures()
+	out.Copies = len(r.load.Copies())
 
 	const recoveryStep = 1 << 20 // how far a recovery advances the term; see node/internal/kv/newcluster.go
 	out.Elections = (highestTerm(r.cluster) - r.startTerm) % recoveryStep

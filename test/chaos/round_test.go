@@ -48,6 +48,9 @@ func runShortRound(t *testing.T, c *harness.Cluster, s Setup) Row {
 	if row.Reads == 0 || row.Reads == row.Operations {
 		t.Errorf("%d of %d operations were reads, want a mix of reads and writes", row.Reads, row.Operations)
 	}
+	if row.Copies == 0 {
+		t.Error("the watchers recorded no states, want some")
+	}
 	if row.Faults == 0 {
 		t.Error("no faults were injected, want at least one")
 	}

@@ -35,6 +35,7 @@ type Load struct {
 	mu      sync.Mutex
 	clients int // number of client IDs allocated
 	ops     history.History
+	copies  []history.Copy
 	unknown int            // number of unknown outcomes
 	reasons map[string]int // failed requests, counted by reason
 }
@@ -63,6 +64,12 @@ func (l *Load) Start(seed uint64, targets []Target) {
 		totalClients += t.Clients
 	}
 	interval := time.Duration(totalClients) * time.Second / time.Duration(l.profile.PerSecond)
+
+	for _, w := range l.workloads {
+		if m, ok := w.workload.(mirrors); ok {
+			m.startWatchers(targets)
+		}
+	}
 
 	n := uint64(0)
 	for i, t := range targets {
@@ -168,6 +175,13 @@ func (l *Load) History() history.History {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.ops[:len(l.ops):len(l.ops)]
+}
+
+// Copies returns what the watchers have recorded so far.
+func (l *Load) Copies() []history.Copy {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clip(l.copies)
 }
 
 // Failures returns the number of unknown outcomes and a count of failed requests by reason. It must

@@ -52,7 +52,8 @@ func TestWorkloadMixesNewAndReusedConnections(t *testing.T) {
 	}))
 	t.Cleanup(srv.Close)
 
-	l := New(Profile{Registers: 1, PerSecond: 400, ReconnectOneIn: 2}, Consistency{Level: "lease"}, "k")
+	profile := Profile{Registers: 1, PerSecond: 400, ReconnectOneIn: 2, Workloads: []string{"registers"}}
+	l := New(profile, Consistency{Level: "lease"}, "k")
 	l.Start(1, []Target{{"lb", srv.Listener.Addr().String(), 4}})
 
 	harness.Eventually(t, "both single-use and reused connections", func() error {

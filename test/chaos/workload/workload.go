@@ -68,6 +68,7 @@ type namedWorkload struct {
 func (l *Load) allWorkloads() []namedWorkload {
 	keysFor := func(name string) keyspace { return keyspace{l, l.prefix + name + "-"} }
 	checkRegisters := func(h history.History) *checker.Finding { return checker.Registers(h, l.reads.MaxStaleness) }
+	checkMirrors := func(h history.History) *checker.Finding { return checker.Watches(h, l.Copies()) }
 
 	return []namedWorkload{
 		{"registers", 40, registers{keysFor("registers")}, checkRegisters},
@@ -76,7 +77,7 @@ func (l *Load) allWorkloads() []namedWorkload {
 		{"set", 12, set{keysFor("set")}, checker.Set},
 		{"lists", 8, lists{keysFor("lists")}, checker.Lists},
 		{"ladders", 10, &ladders{keyspace: keysFor("ladders")}, checker.Ladders},
-		{"mirrors", 10, mirrors{keysFor("mirrors")}, checker.Mirrors},
+		{"mirrors", 10, mirrors{keysFor("mirrors")}, checkMirrors},
 		{"deduplication", 4, deduplication{keysFor("deduplication")}, checker.Deduplication},
 		{"locks", 5, locks{keysFor("locks")}, checker.Locks},
 		{"txns", 10, txns{txnKeyspace{keysFor("txns")}}, checker.Transactions},
