@@ -106,6 +106,7 @@ func (h *history) addLoss(req *request, result *upstream.Result, term uint64) {
 		switch {
 		case !sameNode && req.target == upstream.Route:
 			h.lostOnTwoNodes = true
+		case req.isWatch: // its client would only send it again
 		case sameNode && req.isRead() && !result.Start.Before(previous.over):
 			h.lostAgain = true
 		}
