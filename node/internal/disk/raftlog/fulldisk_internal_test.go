@@ -113,6 +113,26 @@ func TestWriteThatStopsWaitingForSpaceChangesNothing(t *testing.T) {
 	}
 }
 
+// With its large entries in segments, raft.db can be so small that a copy takes twice as much.
+func TestShrinkSkipsCopyThatDoesNotFit(t *testing.T) {
+	disks := harness.NewSmallDisks(t)
+	for n := range uint64(8) {
+		path := t.TempDir()
+		disks.Mount(path, 8<<10)
+		dir, err := datadir.Open(filepath.Join(path, "n1"), "n1")
+		must(t, err)
+		log := startLog(t, dir)
+		must(t, log.StoreLogs(entries(2, 2+10*n)))
+		must(t, log.DeleteRange(1, 1+10*n))
+		must(t, log.Close())
+
+		must(t, os.WriteFile(filepath.Join(path, "filler"), make([]byte, disk.Free(path)-n%2*blockBytes), 0o600))
+		if err := errors.Join(Shrink(dir), dir.Close()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestOnlyWritesThatLackSpaceAreRetried(t *testing.T) {
 	t.Parallel()
 	log := openLog(t, openDir(t))
