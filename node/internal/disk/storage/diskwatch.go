@@ -59,7 +59,7 @@ type diskWrite struct {
 const maxLimitFactor = 10
 
 // NewDiskWatch returns a DiskWatch that calls onRecovered after each write that exceeded the time
-// limit.
+// limit, unless the node gave up on it in order to stop.
 func NewDiskWatch(timeout time.Duration, onRecovered func(took time.Duration, write string)) *DiskWatch {
 	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
@@ -160,7 +160,7 @@ func (w *DiskWatch) do(op string, headroom time.Duration, write func() error) er
 	if took >= w.timeout {
 		w.stalls.Add(1)
 	}
-	if took >= limit {
+	if took >= limit && !errors.Is(err, raftlog.ErrClosed) {
 		w.onRecovered(took, op)
 	}
 	return err
@@ -176,7 +176,7 @@ func (w *DiskWatch) doInBackground(op string, write func() error) error {
 	if took >= w.timeout {
 		w.stalls.Add(1)
 	}
-	if took >= time.Duration(w.limit.Load()) {
+	if took >= time.Duration(w.limit.Load()) && !errors.Is(err, raftlog.ErrClosed) {
 		w.onRecovered(took, op)
 	}
 	return err

@@ -4,13 +4,19 @@ import (
 	"errors"
 	"io"
 	"math"
+	"os"
+	"path/filepath"
+	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/hashicorp/raft"
 )
 
-// A deletion that ran out of space would stop the node.
+// A deletion that ran out of space would hold up the log until there is some.
 func TestRunningNodeDoesNotCompactWithoutSpace(t *testing.T) {
 	t.Parallel()
 	s := openTestStore(t, t.TempDir(), func(c *Config) {
@@ -20,6 +26,48 @@ func TestRunningNodeDoesNotCompactWithoutSpace(t *testing.T) {
 
 	if err := s.compact(); !errors.Is(err, ErrNoSpace) {
 		t.Errorf("compact returned %v, want %v", err, ErrNoSpace)
+	}
+}
+
+// Closing a node waits for it to start, so a start must not wait for space.
+func TestWritesOnlyWaitForSpaceOnceRaftRuns(t *testing.T) {
+	t.Parallel()
+	var running *raft.Raft
+	s := openTestStore(t, t.TempDir(), func(c *Config) { c.Raft = func() *raft.Raft { return running } })
+
+	if s.onFull(syscall.ENOSPC) {
+		t.Error("a write is retried during startup")
+	}
+	running = new(raft.Raft)
+	if !s.onFull(syscall.ENOSPC) {
+		t.Error("a write is not retried while raft runs")
+	}
+}
+
+func TestGivingUpOnSpaceIsNoRecovery(t *testing.T) {
+	t.Parallel()
+	for _, background := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			w := NewDiskWatch(time.Second, func(time.Duration, string) { t.Error("the disk was reported as responding again") })
+			_ = w.doLogWrite(raftlog.Write{Background: background}, func() error {
+				time.Sleep(time.Minute)
+				return raftlog.ErrClosed
+			})
+		})
+	}
+}
+
+func TestSpareLeavesAnotherFileAlone(t *testing.T) {
+	t.Parallel()
+	s := &spare{path: filepath.Join(t.TempDir(), spareFile)}
+	must(t, os.WriteFile(s.path, make([]byte, 1<<20), 0o600))
+
+	s.grow(2 << 20)
+	s.release()
+	info, err := os.Stat(s.path)
+	must(t, err)
+	if info.Size() != 1<<20 {
+		t.Errorf("the file has %d bytes, want %d", info.Size(), 1<<20)
 	}
 }
 
