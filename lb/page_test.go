@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -80,10 +81,15 @@ type pageUpdate struct {
 		Name, State string
 		Served      [2]int
 	}
-	Events []struct{ Kind, Node, From string }
-	Sample *struct{ Reads, Writes, Held, Errors, Abandoned int }
+	Events []pageEvent
+	Sample *struct{ Reads, Writes, Held, Errors, Refused, Abandoned int }
 	Slow   []struct{ Path string }
 }
+
+type pageEvent struct{ Kind, Node, From string }
+
+// isStall reports whether e says that the balancer did not run, which a busy machine can cause at any time.
+func isStall(e pageEvent) bool { return e.Kind == "stalled" }
 
 // watchPage subscribes to the live page's event stream and returns a function that blocks until the
 // next message.
@@ -149,9 +155,9 @@ func TestStatusPageShowsFailover(t *testing.T) {
 		}
 	}
 
-	before := watchPage(t, bal)()
-	if n := len(before.Events); n == 0 || before.Events[n-1].From != "n1" {
-		t.Errorf("history = %+v, want it to end with the failover from n1", before.Events)
+	history := slices.DeleteFunc(watchPage(t, bal)().Events, isStall)
+	if n := len(history); n == 0 || history[n-1].From != "n1" {
+		t.Errorf("history = %+v, want it to end with the failover from n1", history)
 	}
 
 	bal.stop()
@@ -204,6 +210,37 @@ func TestStatusPageCountsEachNodesReadsAndWrites(t *testing.T) {
 	wantEqual(t, "reads and writes of n1", got["n1"], [2]int{2, 0})
 	wantEqual(t, "reads and writes of n2", got["n2"], [2]int{2, 1})
 	wantEqual(t, "reads and writes of n3", got["n3"], [2]int{2, 0})
+}
+
+func TestStatusPageTellsRefusalsFromAnswers(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "n1")
+	n.becomeLeader(1)
+	bal := startBalancer(t, config(n))
+	bal.waitForView(t, 1, "n1")
+	next := watchPage(t, bal)
+
+	statuses := []int{200, 404, 412, 401, 403, 413, 429, 500}
+	for _, status := range statuses {
+		n.setHandler(func(ctx *fasthttp.RequestCtx) { ctx.SetStatusCode(status) })
+		wantEqual(t, "status", do(t, client(t), "PUT", bal.url("/kv/a"), "x").status, status)
+	}
+
+	// The counters are not read at the same instant, so take one more sample at the end.
+	var writes, refused, served int
+	for done := false; !done; {
+		if m := next(); m.Sample != nil {
+			done = writes+refused >= len(statuses)
+			writes += m.Sample.Writes
+			refused += m.Sample.Refused
+			served += m.Nodes[0].Served[1]
+		}
+	}
+	wantEqual(t, "refused writes", refused, 4)
+	wantEqual(t, "other writes", writes, 4)
+	wantEqual(t, "writes that the node served", served, 3)
+	wantContains(t, "metrics", do(t, client(t), "GET", "http://"+bal.AdminAddr()+"/metrics", "").body,
+		`dengine_lb_operations_total{class="write"} 8`)
 }
 
 // A client that stops waiting has had no response, but cancelling a long poll is normal.
@@ -297,7 +334,7 @@ func TestStatusPageShowsIDsReportedByNodes(t *testing.T) {
 	}
 
 	for _, e := range watchPage(t, bal)().Events {
-		if e.Kind != "leader" {
+		if e.Kind != "leader" && !isStall(e) {
 			t.Errorf("history contains %+v, want only leader events", e)
 		}
 	}

@@ -112,3 +112,23 @@ func TestHungLauncherDisablesButtons(t *testing.T) {
 	b.waitUntilEnabled("Kill n1")
 	b.wantNoText("body", "not responding")
 }
+
+// The page does not notice a pause of less than three seconds, but the balancer does.
+func TestFailoverDuringShortPauseOfBalancerIsNotMeasured(t *testing.T) {
+	t.Parallel()
+	b, up := openCluster(t)
+	leader := b.waitForNewLeader("none")
+
+	run(t, up, "pause", "lb")
+	pause := time.After(1400 * time.Millisecond)
+	run(t, up, "kill", leader)
+	<-pause
+	run(t, up, "resume", "lb")
+
+	b.waitForText("#failover-text", "took over from "+leader)
+	if got := b.text("#failover-figure"); got != "Not measured" {
+		t.Fatalf("figure = %q, want Not measured", got)
+	}
+	b.waitForText("#events", "The balancer did not run for")
+	b.wantNoText("#events", "without a leader")
+}

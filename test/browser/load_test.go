@@ -1,7 +1,10 @@
 package browser
 
 import (
+	"crypto/sha256"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -35,23 +38,55 @@ func TestPageExplainsWhereRequestsGo(t *testing.T) {
 	}
 }
 
-// The nodes' reports are never equally old, so the page leaves it to the balancer to work out the lag.
-func TestLagIsWhatBalancerReports(t *testing.T) {
+func TestSuggestedLoadAsksForTokenAndRefusalsAreShown(t *testing.T) {
+	t.Parallel()
+	const secret = "dng_for_this_test"
+	line := fmt.Sprintf("clients sha256:%x read: write:\n", sha256.Sum256([]byte(secret)))
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(tokens, []byte(line), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b, up := openCluster(t, "--node-arg=--tokens="+tokens)
+
+	// The user forgets to replace the placeholder.
+	b.waitForText("#hint code", "^DENGINE_TOKEN=YOUR-SECRET ")
+	command := b.text("#hint code")
+	startCommand(t, up, command)
+	b.waitForText("#subline", `\d requests were refused in the last 10 s, most recently with status 401`)
+	b.waitForText(".legend", `reads\s+0\s+writes\s+0\s+failed\s+0\s+refused\s+[1-9]`)
+	b.wantNoText("#nodes", `[1-9][\d,]* (reads|writes)/s`)
+
+	run(t, up, "kill", "leader")
+	b.waitForText("#failover-text", `There was no leader for .*\d requests were refused`)
+	b.wantNoText("header", "No request failed")
+	b.screenshot("refused")
+
+	startCommand(t, up, strings.Replace(command, "YOUR-SECRET", secret, 1))
+	b.waitForText(".node.leader", `[1-9][\d,]* writes/s`)
+}
+
+func TestLagIsShownOnlyForComparableReports(t *testing.T) {
 	t.Parallel()
 	b, _ := openCluster(t)
-	follower := followerOf(b.waitForNewLeader("none"))
 
 	b.waitFor(`(parse => !!(JSON.parse = text => {
 		const state = parse(text);
 		for (const node of state.nodes ?? []) {
-			node.applied = node.leads ? 9000 : 1000;
-			node.lag += node.leads ? 0 : window.lag ?? 2;
+			node.applied = node.leads ? 9000 : window.applied ?? 8998;
+			node.lag = 9000 - node.applied;
 		}
+		state.log_rate = 500;
+		state.polled &&= !window.unpolled;
 		return state;
 	}))(JSON.parse)`)
-	b.waitForText(card(follower), "Log index 1,000, up to date")
-	b.waitFor(`!!(window.lag = 500)`)
-	b.waitForText(card(follower), `Log index 1,000, 50\d behind`)
+	const follower = ".node:not(.leader)"
+	b.waitForText(follower, "Log index 8,998, up to date")
+
+	b.waitFor(`!!(window.applied = 8700)`)
+	b.waitForText(follower, "Log index 8,700, 300 behind")
+
+	b.waitFor(`window.unpolled = true`)
+	b.waitForText(follower, `Log index 8,700\n`)
 }
 
 func TestFailoverFigureOutlastsCharts(t *testing.T) {

@@ -43,7 +43,7 @@ func run(t *testing.T, up *harness.Launcher, args ...string) {
 // startCommand runs a command that the page suggests, until the test ends.
 func startCommand(t *testing.T, up *harness.Launcher, line string) {
 	t.Helper()
-	cmd := up.Shell("exec " + line)
+	cmd := up.Shell("exec env " + line)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -27,8 +27,9 @@ type pageState struct {
 	At     int64
 	Leader string
 	Nodes  []struct {
-		Name string
-		Lag  uint64
+		Name         string
+		Leads        bool
+		Applied, Lag uint64
 	}
 	Failover struct {
 		Node  string
@@ -80,7 +81,9 @@ func (v *pageViewer) read(stream io.Reader) {
 		v.mu.Lock()
 		v.state = state
 		for _, e := range state.Events {
-			v.events = append(v.events, strings.TrimSpace(e.Node+" "+e.Kind+" "+e.Fault))
+			if e.Kind != "stalled" { // a busy machine can stall the balancer
+				v.events = append(v.events, strings.TrimSpace(e.Node+" "+e.Kind+" "+e.Fault))
+			}
 		}
 		v.mu.Unlock()
 	}
@@ -238,12 +241,19 @@ func TestPageShowsLagOfSlowFollower(t *testing.T) {
 
 	runAction(t, up, "slow", fmt.Sprint("n", follower+1), "--by", "500ms")
 	var lastUpToDate int64
-	page.waitFor("the follower to stay behind for three seconds", func(s pageState) bool {
+	state := page.waitFor("the follower to stay behind for three seconds", func(s pageState) bool {
 		if lastUpToDate == 0 || s.Nodes[follower].Lag <= 20 {
 			lastUpToDate = s.At
 		}
-		return s.At-lastUpToDate > 3000
+		return s.At-lastUpToDate > 3000 && s.Leader != ""
 	})
+
+	behind := state.Nodes[follower]
+	for _, n := range state.Nodes {
+		if n.Leads && behind.Lag != n.Applied-behind.Applied {
+			t.Errorf("lag = %d, but the indexes are %d and %d", behind.Lag, n.Applied, behind.Applied)
+		}
+	}
 }
 
 func TestButtonExplainsFrozenLauncher(t *testing.T) {

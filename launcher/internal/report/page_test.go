@@ -32,3 +32,11 @@ func TestPageStatusSaysHowToBringEachNodeBack(t *testing.T) {
 		t.Errorf("ForPage mismatch (-want +got):\n%s", diff)
 	}
 }
+
+func TestSuggestedLoadAsksForToken(t *testing.T) {
+	t.Parallel()
+	const want = "DENGINE_TOKEN=YOUR-SECRET dengine-up load"
+	if got := (Status{Tokens: true}).ForPage("dengine-up").Load; got != want {
+		t.Errorf("load command = %q, want %q", got, want)
+	}
+}

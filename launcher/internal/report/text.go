@@ -147,6 +147,9 @@ func (s Status) examplePath() string {
 
 // loadCommand returns the command that starts a load, given the dengine-up invocation.
 func (s Status) loadCommand(command string) string {
+	if s.Tokens {
+		command = "DENGINE_TOKEN=YOUR-SECRET " + command
+	}
 	if s.Command == "" {
 		return command + " load"
 	}

@@ -2,6 +2,7 @@ package livepage
 
 import (
 	"context"
+	"crypto/sha256"
 	"crypto/subtle"
 	"net/http"
 	"net/url"
@@ -20,6 +21,16 @@ const commandTimeout = time.Minute
 // hasButton reports whether the page has the given button.
 func (c Control) hasButton(button string) bool {
 	return button == "kill" || button == "pause" || button == "back" || (button == "partition" && c.Faults)
+}
+
+// tokenHash returns the SHA-256 hash of the token, by which a page knows whether it has the right one, or nil
+// if there are no buttons. Any viewer may see it, because the token is random.
+func (c Control) tokenHash() []byte {
+	if !c.enabled() {
+		return nil
+	}
+	hash := sha256.Sum256([]byte(c.Token))
+	return hash[:]
 }
 
 // serveControl handles a button press by forwarding it to the launcher. Any website can make a

@@ -27,6 +27,7 @@ type failover struct {
 
 	Operations   uint64  `json:"operations"`
 	Errors       uint64  `json:"errors"`
+	Refused      uint64  `json:"refused"`
 	Abandoned    uint64  `json:"abandoned"`
 	Held         uint64  `json:"held"`
 	Replays      uint64  `json:"replays"`
@@ -61,7 +62,7 @@ func nextFailover(prev, cur state, lastLeader string) *failover {
 			f.MaxGap = max(f.Gap, float64(f.End-f.LastSeen))
 		}
 	}
-	f.Unobserved = f.Unobserved || cur.Outdated
+	f.Unobserved = f.Unobserved || cur.followsStall
 	if cur.Sample != nil {
 		f.add(cur.Sample)
 	}
@@ -90,6 +91,7 @@ func startFailover(cur state, leader string) failover {
 func (f *failover) add(s *sample) {
 	f.Operations += s.Reads + s.Writes
 	f.Errors += s.Errors
+	f.Refused += s.Refused
 	f.Abandoned += s.Abandoned
 	f.Held += s.Held
 	f.Replays += s.Replays

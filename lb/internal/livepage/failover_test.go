@@ -47,8 +47,14 @@ func (l *timeline) setLeader(name string, gap float64) {
 	l.record(nil)
 }
 
+// sampleAfter lets the balancer run for d, and then takes a sample.
 func (l *timeline) sampleAfter(d time.Duration) {
-	l.now = l.now.Add(d)
+	end := l.now.Add(d)
+	for ; l.now.Before(end); l.now = l.now.Add(pulseInterval) {
+		l.history.stalls.pulse(l.now.UnixMilli())
+	}
+
+	l.now = end
 	l.counters.at = l.now
 	l.record(&l.counters)
 }
@@ -152,7 +158,8 @@ func TestStalledBalancerDoesNotVouchForWhatItMissed(t *testing.T) {
 	t.Parallel()
 	l := newTimeline()
 
-	l.sampleAfter(75 * time.Second)
+	l.now = l.now.Add(75 * time.Second)
+	l.sampleAfter(0)
 	if !l.state.Outdated {
 		t.Error("the first state after a stall is not marked as outdated")
 	}
@@ -167,6 +174,32 @@ func TestStalledBalancerDoesNotVouchForWhatItMissed(t *testing.T) {
 	}
 	if !l.state.Failover.Unobserved {
 		t.Error("a failover that was found right after a stall counts as observed")
+	}
+}
+
+func TestFailoverDuringShortStallIsNotMeasured(t *testing.T) {
+	t.Parallel()
+	for name, pulseIsFirst := range map[string]bool{"the pulse is first": true, "the state is first": false} {
+		l := newTimeline()
+		l.now = l.now.Add(700 * time.Millisecond)
+		if pulseIsFirst {
+			l.history.stalls.pulse(l.now.UnixMilli())
+		}
+
+		l.setLeader("", 0)
+		if l.state.Outdated {
+			t.Errorf("%s: the page is blanked, although it has not noticed the stall", name)
+		}
+		l.setLeader("n2", 15)
+		l.sampleAfter(2 * time.Second)
+		if !l.state.Failover.Unobserved {
+			t.Errorf("%s: the failover counts as observed", name)
+		}
+
+		l.setLeader("n3", 15)
+		if l.state.Failover.Unobserved {
+			t.Errorf("%s: a later failover counts as unobserved", name)
+		}
 	}
 }
 

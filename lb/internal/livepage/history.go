@@ -32,11 +32,18 @@ type state struct {
 
 	LogRate float64 `json:"log_rate"` // entries that the leader has recently applied per second
 
+	// Polled is set if the nodes have just been asked for their reports together. Otherwise, their indexes
+	// are of different ages, and Lag means little.
+	Polled bool `json:"polled"`
+
 	StandIn string `json:"stand_in,omitempty"` // the replica that receives writes while the leader is unreachable
 
-	// Outdated is set if the balancer has been stalled and has not had time to check the nodes since.
-	// The page does not show such a state.
+	// Outdated is set if the balancer has been stalled for longer than maxSilence, and has not had time to
+	// check the nodes since. The page does not show such a state.
 	Outdated bool `json:"outdated,omitempty"`
+
+	stalledFor   int64 // how long the balancer did not run since the previous state
+	followsStall bool  // it may only now be learning what happened during a stall, however short
 
 	Launcher *launcherStatus `json:"launcher"` // nil if there is no launcher or it is not responding
 	Failover *failover       `json:"failover"` // the current or most recent one, if any
@@ -78,10 +85,10 @@ type node struct {
 	State    string `json:"state"`
 	Reason   string `json:"reason,omitempty"`
 	Applied  uint64 `json:"applied"`
-	Lag      uint64 `json:"lag"`     // entries that it was missing when its report arrived
+	Lag      uint64 `json:"lag"`     // how far Applied is behind the leader's, or on the leader behind its commit index
 	Streams  int64  `json:"streams"` // open client connections in TCP mode
 
-	// Served holds the reads and writes that the node answered in the latest sample. It is nil if the
+	// Served holds the reads and writes that the node served in the latest sample. It is nil if the
 	// node shares its name with another, because they are counted by name.
 	Served *[2]uint64 `json:"served"`
 }
@@ -97,6 +104,8 @@ type sample struct {
 	Reads        uint64  `json:"reads"`
 	Writes       uint64  `json:"writes"`
 	Errors       uint64  `json:"errors"`    // responses with status 5xx
+	Refused      uint64  `json:"refused"`   // operations rejected with a status such as 401, which Reads and Writes omit
+	Refusal      int64   `json:"refusal"`   // the latest such status
 	Abandoned    uint64  `json:"abandoned"` // attempts whose client stopped waiting
 	SlowestRead  float64 `json:"slowest_read"`
 	SlowestWrite float64 `json:"slowest_write"`
@@ -128,6 +137,8 @@ type counters struct {
 	slow          [2]*traffic.Record
 	served        map[string][2]uint64 // operations since the previous snapshot, by backend name
 	errors        uint64
+	refused       uint64
+	refusal       int64
 	abandoned     uint64
 	held, replays uint64
 }
@@ -139,7 +150,7 @@ type history struct {
 
 	prev       counters // as of the last sample
 	lastLeader string
-	resumedAt  int64              // when the balancer's latest stall ended
+	stalls     stallMeter
 	troubles   map[string]trouble // the last one listed for each node; absent if it has never been up
 	progress   progress
 	faults     faultMemory
@@ -151,10 +162,7 @@ type history struct {
 // record adds cur to the history and fills in the fields that depend on earlier states. c is nil
 // between samples.
 func (h *history) record(prev state, cur *state, c *counters) {
-	if cur.followsStall(prev) {
-		h.resumedAt = cur.At
-	}
-	cur.Outdated = h.resumedAt > 0 && cur.At-h.resumedAt < sampleInterval.Milliseconds()
+	h.stalls.mark(cur)
 
 	if c != nil {
 		cur.Sample = h.addSample(*c)
@@ -186,12 +194,6 @@ func (h *history) wasSlowStart(f *failover) bool {
 	return foundFirstLeader && f.LastLoss == 0 && h.hasLauncher && !h.sawFault
 }
 
-// followsStall reports whether the balancer stopped running between prev and s, for example because
-// it was paused.
-func (s state) followsStall(prev state) bool {
-	return prev.At > 0 && s.At-prev.At > maxSilence.Milliseconds()
-}
-
 // addSample records and returns a sample covering the time since the previous one.
 func (h *history) addSample(cur counters) *sample {
 	prev := h.prev
@@ -203,6 +205,8 @@ func (h *history) addSample(cur counters) *sample {
 		Reads:        cur.operations[retry.Read] - prev.operations[retry.Read],
 		Writes:       cur.operations[retry.Write] - prev.operations[retry.Write],
 		Errors:       cur.errors - prev.errors,
+		Refused:      cur.refused - prev.refused,
+		Refusal:      cur.refusal,
 		Abandoned:    cur.abandoned - prev.abandoned,
 		Held:         cur.held - prev.held,
 		Replays:      cur.replays - prev.replays,
@@ -237,8 +241,8 @@ func truncate(text string) string {
 
 // addEvents records and returns the events that occurred between two states.
 func (h *history) addEvents(prev, cur state) (events []event) {
-	if cur.followsStall(prev) {
-		events = append(events, event{Kind: "stalled", Gap: float64(cur.At - prev.At)})
+	if cur.stalledFor > 0 {
+		events = append(events, event{Kind: "stalled", Gap: float64(cur.stalledFor)})
 	}
 
 	missing := make(map[string]bool) // nodes in prev that have not yet been found in cur

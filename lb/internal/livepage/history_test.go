@@ -173,3 +173,32 @@ func TestStatusPageDisconnectsSlowViewer(t *testing.T) {
 		t.Errorf("%d status page viewers remain, want 1", len(p.viewers))
 	}
 }
+
+func TestNodeIsNotBackUntilItServes(t *testing.T) {
+	t.Parallel()
+	h := history{troubles: make(map[string]trouble)}
+	var prev state
+	for i, step := range []struct{ state, want string }{
+		{"up", ""},
+		{"deposed", "silent"},
+		{"unready", ""},
+		{"hangs", ""},
+		{"suspect", ""},
+		{"up", "up"},
+		{"down", "down"},
+		{"drained", "up"},
+	} {
+		n := node{Name: "n1", State: step.state, isSilent: step.state == "deposed"}
+		cur := state{Kind: "dengine", Leader: "n2", Nodes: []node{n}}
+		cur.At = int64(i + 1)
+
+		var got string
+		for _, e := range h.addEvents(prev, cur) {
+			got += e.Kind
+		}
+		if got != step.want {
+			t.Errorf("step %d (%s): event = %q, want %q", i+1, step.state, got, step.want)
+		}
+		prev = cur
+	}
+}

@@ -9,31 +9,24 @@ type position struct {
 // progress holds the leader's positions at the last two samples, oldest first.
 type progress [2]position
 
-// measureLag sets the log's rate in cur, and raises each follower's lag to what its index shows.
-//
-// A follower's own figure omits the entries that are still on their way to it. Subtracting its index from
-// the leader's would count the age of its report as lag, so we allow for what the leader has applied since.
+// measureLag sets the log's rate in cur, and each follower's lag to the difference between its index and the
+// leader's. A follower's own figure would omit the entries that are still on their way to it.
 func (p *progress) measureLag(cur *state) {
 	leader := cur.node(cur.Leader)
 	if leader.Applied == 0 {
 		return
 	}
+	for i, n := range cur.Nodes {
+		if n.Name != leader.Name {
+			cur.Nodes[i].Lag = leader.Applied - min(leader.Applied, n.Applied)
+		}
+	}
+
 	now := position{leader.answeredAt, leader.Applied}
 	if cur.Sample != nil {
 		*p = progress{p[1], now}
 	}
-
-	base := p[0]
-	if base.index == 0 || now.at <= base.at || now.index < base.index {
-		return
-	}
-	perMilli := float64(now.index-base.index) / float64(now.at-base.at)
-	cur.LogRate = 1000 * perMilli
-
-	for i, n := range cur.Nodes {
-		leaderThen := float64(now.index) - perMilli*float64(max(0, now.at-n.answeredAt))
-		if lag := leaderThen - float64(n.Applied); n.Applied > 0 && lag > float64(n.Lag) {
-			cur.Nodes[i].Lag = uint64(lag)
-		}
+	if base := p[0]; base.index > 0 && now.at > base.at && now.index >= base.index {
+		cur.LogRate = 1000 * float64(now.index-base.index) / float64(now.at-base.at)
 	}
 }

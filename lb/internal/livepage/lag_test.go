@@ -2,17 +2,16 @@ package livepage
 
 import "testing"
 
-func TestLagAllowsForAgeOfReport(t *testing.T) {
+func TestLagIsDifferenceBetweenIndexes(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		follower node
 		want     uint64
 	}{
-		"current":           {node{answeredAt: 2000, Applied: 2000}, 0},
-		"old report":        {node{answeredAt: 1700, Applied: 1700}, 0},
-		"slow link":         {node{answeredAt: 1700, Applied: 1200}, 500},
-		"slow to apply":     {node{answeredAt: 2000, Applied: 1990, Lag: 30}, 30},
-		"has never replied": {node{answeredAt: 2000}, 0},
+		"current":        {node{answeredAt: 2000, Applied: 2000}, 0},
+		"newer report":   {node{answeredAt: 2010, Applied: 2010}, 0},
+		"slow link":      {node{answeredAt: 1700, Applied: 1400}, 600},
+		"knows of later": {node{answeredAt: 2000, Applied: 1990, Lag: 30}, 10},
 	} {
 		// The leader applies one entry per millisecond.
 		var p progress
@@ -25,6 +24,9 @@ func TestLagAllowsForAgeOfReport(t *testing.T) {
 
 		if got := cur.Nodes[1].Lag; got != tt.want {
 			t.Errorf("%s: lag = %d, want %d", name, got, tt.want)
+		}
+		if cur.LogRate != 1000 {
+			t.Errorf("%s: log rate = %v, want 1000", name, cur.LogRate)
 		}
 	}
 }

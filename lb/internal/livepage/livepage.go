@@ -13,10 +13,10 @@
 //
 // The page shows only what it knows. The browser draws everything from the latest state, which
 // expires after 3 s of silence, because a hung balancer causes no error. A balancer that was itself
-// stalled marks its states as outdated for a second while it checks the nodes, and does not time a
-// failover that it missed. Under dengine-up, the page also polls the launcher, since health checks
-// cannot tell a paused node from a dead one, nor when exactly it fell silent. Without that time, the
-// page gives a range for the failover.
+// stalled does not time a failover that it may have missed. After a long stall, it also marks its
+// states as outdated for a second while it checks the nodes. Under dengine-up, the page also polls
+// the launcher, since health checks cannot tell a paused node from a dead one, nor when exactly it
+// fell silent. Without that time, the page gives a range for the failover.
 //
 // The failover card covers the current or last period without a leader, even if the same leader
 // returned. The balancer keeps its totals apart from the five minutes of history. It cannot tell a
@@ -58,8 +58,9 @@ const (
 	maxSilence = 3 * time.Second
 
 	// reportDelay is how long we wait for the nodes to report their progress before taking a
-	// sample. They are all queried at the same time, so that their log indexes are comparable.
-	reportDelay = 20 * time.Millisecond
+	// sample. They are all queried at the same time, so that their log indexes are comparable. It
+	// matches the tolerance in nodes.js, so a node that answers in time does not appear to lag.
+	reportDelay = 100 * time.Millisecond
 
 	// maxViewers is the maximum number of event streams.
 	maxViewers = 32
@@ -88,6 +89,7 @@ type Page struct {
 	current     state
 	launcher    *launcherStatus // nil if the latest poll failed
 	launcherAt  time.Time       // when that poll began
+	polledAt    time.Time       // when all nodes were last asked for a report
 	viewers     map[*viewer]struct{}
 	viewerSlots connlimit.Shares // enforces maxViewers
 	closed      bool
@@ -117,6 +119,7 @@ func (p *Page) Run(ctx context.Context) {
 
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { p.watchStalls(ctx) })
 	if p.control.enabled() {
 		wg.Go(func() { p.watchLauncher(ctx) })
 	}
@@ -133,7 +136,7 @@ func (p *Page) Run(ctx context.Context) {
 				changed = p.update(true)
 				continue
 			}
-			p.proxy.Registry.CheckAll()
+			p.pollNodes()
 			reported = time.After(reportDelay)
 		case <-reported:
 			changed = p.update(true)
@@ -141,6 +144,15 @@ func (p *Page) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// pollNodes asks all nodes for their reports.
+func (p *Page) pollNodes() {
+	p.proxy.Registry.CheckAll()
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.polledAt = time.Now()
 }
 
 func (p *Page) hasViewers() bool {
@@ -161,6 +173,7 @@ func (p *Page) update(takeSample bool) <-chan struct{} {
 	v := p.proxy.Registry.View()
 	cur := newState(v, p.proxy.Registry.Conditions(v))
 	cur.At = now.UnixMilli()
+	cur.Polled = now.Sub(p.polledAt) < 2*sampleInterval
 	cur.Draining = p.server.IsDraining()
 	cur.Waiting = p.proxy.Queue.Requests.Used()
 	cur.Launcher = p.launcher
@@ -201,8 +214,10 @@ func (p *Page) readCounters(now time.Time, nodes []node) counters {
 	for class := range t.Responses {
 		c.operations[class] = t.Operations[class].Load()
 		c.errors += t.Responses[class][5].Load() // status 5xx
+		c.refused += t.Refused[class].Load()
 		c.slowest[class], c.slow[class] = t.Slowest(retry.Class(class))
 	}
+	c.refusal = t.LastRefusal.Load()
 
 	var names []string
 	for _, n := range nodes {

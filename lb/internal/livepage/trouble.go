@@ -48,6 +48,19 @@ func (s state) troubleOf(n node) trouble {
 	return trouble{}
 }
 
+// isBack reports whether n, which answers its checks, is serving as far as it can.
+func (s state) isBack(n node) bool {
+	switch routing.State(n.State) {
+	case routing.StateUp, routing.StateDrained:
+		return true
+	case routing.StateUnready:
+		// Its return may cause the election that it is waiting for, and the followers of another
+		// service may never serve.
+		return s.Leader == "" || s.Kind != string(routing.KindDengine)
+	}
+	return false
+}
+
 // trackTrouble returns an event if n has gone out of action, done so in a new way, or come back.
 func (h *history) trackTrouble(cur state, n node) (e event, ok bool) {
 	now := cur.troubleOf(n)
@@ -59,7 +72,10 @@ func (h *history) trackTrouble(cur state, n node) (e event, ok bool) {
 		}
 		return event{}, false
 
-	case now == trouble{}: // don't wait until it is ready, which can take an election that its return causes
+	case now == trouble{} && !cur.isBack(n):
+		return event{}, false
+
+	case now == trouble{}:
 		h.troubles[n.Name] = now
 		return event{Kind: "up", Node: n.Name}, earlier != now
 

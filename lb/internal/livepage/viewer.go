@@ -23,6 +23,8 @@ type historyMessage struct {
 	Samples []sample         `json:"samples"`
 	Events  []event          `json:"events"`
 	Slow    []traffic.Record `json:"slow"`
+
+	TokenHash []byte `json:"token_hash,omitempty"` // see Control.tokenHash
 }
 
 // A viewer is a browser that is subscribed to the event stream.
@@ -85,6 +87,8 @@ func (p *Page) addViewer(v *viewer) bool {
 		Samples: p.history.samples,
 		Events:  p.history.events,
 		Slow:    p.forViewers(p.history.slow),
+
+		TokenHash: p.control.tokenHash(),
 	}
 	v.frames <- append(encodeFrame("history", msg), encodeFrame("message", cur)...)
 	p.viewers[v] = struct{}{}

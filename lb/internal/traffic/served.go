@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// Served counts the operations that each backend has answered. Its arrays are indexed by
+// Served counts the operations that each backend has answered, without refusals and errors. Its arrays are indexed by
 // retry.Class. The zero value is ready to use.
 type Served struct {
 	mu     sync.Mutex // held while replacing counts

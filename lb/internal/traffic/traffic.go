@@ -3,6 +3,7 @@ package traffic
 
 import (
 	"bytes"
+	"net/http"
 	"sync/atomic"
 	"time"
 
@@ -26,7 +27,9 @@ type Traffic struct {
 
 	InFlight    atomic.Int64
 	Responses   [2][6]atomic.Uint64 // the second index is status/100, or 0 for StatusClientGone
-	Operations  [2]atomic.Uint64
+	Operations  [2]atomic.Uint64    // other than those in Refused
+	Refused     [2]atomic.Uint64    // operations whose status is a refusal
+	LastRefusal atomic.Int64        // the latest such status
 	Served      Served
 	Duration    [2]prometheus.Histogram
 	maxDuration [2]atomic.Int64 // in nanoseconds; reset by Slowest
@@ -92,10 +95,7 @@ func (t *Traffic) Finish(r *Record, client *httpserver.Conn, head *http1.Head, i
 
 	t.Responses[r.Class][statusClass].Add(1)
 	r.Operations = max(1, r.Operations)
-	t.Operations[r.Class].Add(uint64(r.Operations))
-	if r.Backend != "" && r.Note == "" && r.Status != StatusClientGone {
-		t.Served.counters(r.Backend)[r.Class].Add(uint64(r.Operations))
-	}
+	t.countOperations(r)
 	if !r.IsLongPoll {
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}
@@ -118,6 +118,32 @@ func (t *Traffic) Finish(r *Record, client *httpserver.Conn, head *http1.Head, i
 	if logged {
 		t.Access.write(r)
 	}
+}
+
+// countOperations counts r's reads or writes, and credits them to the backend if it served them.
+func (t *Traffic) countOperations(r *Record) {
+	n := uint64(r.Operations)
+	if isRefusal(r.Status) {
+		t.LastRefusal.Store(int64(r.Status))
+		t.Refused[r.Class].Add(n)
+		return
+	}
+
+	t.Operations[r.Class].Add(n)
+	if r.Backend != "" && r.Note == "" && r.Status < StatusClientGone {
+		t.Served.counters(r.Backend)[r.Class].Add(n)
+	}
+}
+
+// isRefusal reports whether status rejects the request itself, as 401 does. Some 4xx statuses are
+// instead ordinary answers about the data, such as a missing key or a failed condition.
+func isRefusal(status int) bool {
+	switch status {
+	case http.StatusNotFound, http.StatusConflict, http.StatusGone, http.StatusPreconditionFailed,
+		http.StatusRequestedRangeNotSatisfiable, StatusClientGone:
+		return false
+	}
+	return status/100 == 4
 }
 
 // minClientTimeout is the shortest timeout that we expect of a client. It spares faster requests a

@@ -1,9 +1,9 @@
-// The buttons on a node's card. They require the token from the fragment of the URL that dengine-up
-// prints.
+// The buttons on a node's card.
 
 import { element } from "./dom.js";
 import { formatTime } from "./format.js";
 import { model } from "./model.js";
+import { isTokenCurrent, token } from "./token.js";
 
 const commands = {
   pause: { label: "Pause", progress: "Pausing…", applies: node => !["down", "paused"].includes(node.fault?.kind) },
@@ -16,22 +16,8 @@ const commands = {
 const pending = new Map(); // { command, controller }
 const failures = new Map(); // { command, text }
 
-// watchToken saves the token, now and whenever the user opens another link in this tab.
-export function watchToken(onChange) {
-  function save() {
-    if (location.hash.length <= 1) return;
-    sessionStorage.setItem("token", location.hash.slice(1));
-    history.replaceState(null, "", location.pathname);
-    forgetFailures();
-    onChange();
-  }
-
-  addEventListener("hashchange", save);
-  save();
-}
-
-export const hasButtons = () => Boolean(model.balancer.control && sessionStorage.getItem("token"));
-export const canPress = () => hasButtons() && model.live && Boolean(model.state.launcher);
+export const hasButtons = () => Boolean(model.balancer.control && token());
+export const canPress = () => hasButtons() && isTokenCurrent() && model.live && Boolean(model.state.launcher);
 
 // abandonCommands stops waiting for a balancer that is not responding.
 export function abandonCommands() {
@@ -97,7 +83,7 @@ async function send(name, command) {
   try {
     const response = await fetch(`nodes/${encodeURIComponent(name)}/${command}?seen=${seen}`, {
       method: "POST",
-      headers: { Authorization: `Bearer ${sessionStorage.getItem("token")}` },
+      headers: { Authorization: `Bearer ${token()}` },
       signal: controller.signal,
     });
     const { message } = await response.json();

@@ -13,6 +13,7 @@ const charts = [
       { className: "read", label: () => model.balancer.tcp ? "to replicas" : "reads", value: s => s.reads * 1000 / s.span },
       { className: "write", label: () => model.balancer.tcp ? "to the primary" : "writes", value: s => s.writes * 1000 / s.span },
       { className: "error", label: () => "failed", value: s => s.errors * 1000 / s.span },
+      { className: "wait", label: () => model.samples.some(s => s.refused) ? "refused" : "", value: s => s.refused * 1000 / s.span },
     ],
   },
   {

@@ -71,9 +71,10 @@ function describeOutage(state) {
 
 // describeLosses lists what went wrong for clients. An attempt that timed out is not necessarily a
 // failed request, because the client may have retried it.
-function describeLosses({ errors, abandoned }) {
+function describeLosses({ errors, refused, abandoned }) {
   return [
     errors && `${pluralize(errors, unit(), `${unit()}s`)} failed`,
+    refused && `${pluralize(refused, "request was", "requests were")} refused`,
     abandoned && `${pluralize(abandoned, "attempt", "attempts")} timed out at the client`,
   ].filter(Boolean).join(", ");
 }

@@ -65,6 +65,7 @@ function describeMinority({ voters, responding, nodes }) {
   // Unless the launcher says that a node has stopped, it may merely be unreachable.
   const areStopped = nodes.filter(isUnreachable).every(n => ["down", "paused"].includes(n.fault?.kind));
   const verb = areStopped ? "running" : "responding";
+  if (!voters) return `No nodes are ${verb}, but the cluster needs a majority`;
   if (voters === 1) return `The only voter is not ${verb}`;
   return `${responding} of ${voters} voters ${responding === 1 ? "is" : "are"} ${verb}, but the cluster needs a majority`;
 }
@@ -79,10 +80,16 @@ function describeServing(state) {
   return `${quantity} ${nodeNoun()}s are serving`;
 }
 
-// describeRecentErrors returns a sentence if requests have just failed, which a leader does not rule out.
+// describeRecentErrors returns sentences about requests that have just failed or been refused, which a leader
+// does not rule out.
 function describeRecentErrors(state) {
-  const errors = model.samples.filter(s => s.at > state.at - recentMillis).reduce((sum, s) => sum + s.errors, 0);
-  return errors ? [`${pluralize(errors, requestNoun(), `${requestNoun()}s`)} failed in the last ${recentMillis / 1000} s.`] : [];
+  const recent = model.samples.filter(s => s.at > state.at - recentMillis);
+  const [errors, refused] = ["errors", "refused"].map(field => recent.reduce((sum, s) => sum + s[field], 0));
+  const period = `in the last ${recentMillis / 1000} s`;
+  return [
+    errors && `${pluralize(errors, requestNoun(), `${requestNoun()}s`)} failed ${period}.`,
+    refused && `${pluralize(refused, "request was", "requests were")} refused ${period}, most recently with status ${recent.at(-1).refusal}.`,
+  ].filter(Boolean);
 }
 
 // adviseOnFaults says how to bring back one of the nodes that are unreachable, if there are any.

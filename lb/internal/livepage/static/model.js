@@ -59,7 +59,10 @@ function withFaults(state) {
   // be the balancer that cannot reach the other nodes.
   const majority = Math.floor(state.voters / 2) + 1;
   const responding = nodes.filter(n => !isUnreachable(n) && isVoter(n)).length;
-  const majorityLost = state.voters > 0 && responding < majority && (!leader || faults.size > 0);
+
+  // A new balancer does not know the number of voters until a node responds.
+  const isMinority = state.voters ? responding < majority : state.kind === "dengine" && nodes.length > 0 && nodes.every(isUnreachable);
+  const majorityLost = isMinority && (!leader || faults.size > 0);
   return { ...state, nodes, leader, responding, majorityLost };
 }
 

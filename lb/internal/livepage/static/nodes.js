@@ -5,6 +5,7 @@ import { createButtons, describeCommand, hasButtons, hasFailure, renderButtons }
 import { byId, element, setContent, setText } from "./dom.js";
 import { formatCause, formatNumber, formatRate, formatReason } from "./format.js";
 import { isUnreachable, model, nodeNoun, roleLabel } from "./model.js";
+import { isTokenCurrent } from "./token.js";
 
 const stateLabels = {
   unchecked: "Not checked yet",
@@ -63,8 +64,12 @@ function describeLauncher() {
   if (!launcher) return ["dengine-up is not responding, so the buttons are unavailable."];
 
   const load = ["To start a load, run ", code(launcher.load)];
-  if (hasButtons()) return load;
-  return [...load, element("br"), " For buttons that kill and pause nodes, open the link from ", code(`${launcher.command} status`)];
+  if (isTokenCurrent()) return load;
+
+  const purpose = hasButtons()
+    ? "This tab's link is from an earlier run of dengine-up. To use the buttons"
+    : "For buttons that kill and pause nodes";
+  return [...load, element("br"), ` ${purpose}, open the link from `, code(`${launcher.command} status`)];
 }
 
 function createCard(name) {
@@ -125,6 +130,7 @@ function describeLog(node) {
   if (!node.applied) return [];
   const index = ["Log index ", bold(formatNumber(node.applied))];
   if (!model.state.leader) return index; // the missing nodes may be further ahead
+  if (!model.state.polled) return index; // the reports are of different ages
 
   // Under load, a node always has a few entries to apply.
   const tolerance = 20 + model.state.log_rate / 10;
