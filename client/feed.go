@@ -23,6 +23,10 @@ const (
 	// than events in JSON, provided that the round has fewer keys than fit in one polled page.
 	maxStreamedValues = 16 << 10
 	maxPolledKeys     = 1000
+
+	// calmRounds is how many small rounds in a row, each with a quick turn, bring a feed back to a stream
+	// that it had to leave. A pause does not, or each burst of changes would cost a connection.
+	calmRounds = 8
 )
 
 // A round takes a copy of a prefix from one consistent state to the next.
@@ -98,6 +102,7 @@ type feed struct {
 	lastHeard   time.Time     // when the last page or heartbeat arrived
 	roundTrip   time.Duration // of the last poll that did not wait
 	prefersPoll bool          // the next request should be a poll
+	pollsLeft   int           // rounds with changes to go before the next stream; see calmRounds
 	streams     streamPacing
 }
 
@@ -125,6 +130,9 @@ func (f *feed) skipOlderStates(busy time.Duration) {
 	f.notBefore = time.Now()
 	f.prefersPoll = true
 	f.streams.leave = f.streams.leave || busy > maxUnreadTime
+	if f.pollsLeft > 0 {
+		f.pollsLeft = calmRounds
+	}
 }
 
 func (f *feed) isPartial() bool { return !f.partialSince.IsZero() }
@@ -133,7 +141,7 @@ func (f *feed) wantsStream() bool {
 	if f.isPartial() {
 		return time.Since(f.partialSince) > maxPolledRound && (f.streams.answered || f.streams.isDue())
 	}
-	return !f.prefersPoll && f.streams.isDue()
+	return !f.prefersPoll && f.pollsLeft == 0 && f.streams.isDue()
 }
 
 // newRequest returns a request for the changes since the feed's position.
@@ -208,6 +216,13 @@ func (f *feed) receive(ctx context.Context, p round, more bool) {
 	isLarge := len(r.updates) < maxPolledKeys && valueBytes(r.updates) >= maxStreamedValues
 	f.next, f.partialSince, f.compactAt = round{position: r.position}, time.Time{}, 0
 	f.prefersPoll, f.streams.leave = isLarge, isLarge
+	switch {
+	case r.reset: // all keys say nothing about the size of their changes
+	case isLarge:
+		f.pollsLeft = calmRounds
+	case len(r.updates) > 0:
+		f.pollsLeft = max(f.pollsLeft-1, 0)
+	}
 	f.stopped = !f.deliver(r)
 }
 

@@ -89,6 +89,28 @@ func clientStaysInItsCluster(f *fixture) {
 	c.want("get @a", "3")
 }
 
+// The cluster at an address is replaced between a watch's poll and its stream.
+func streamTellsClientItsCluster(f *fixture) {
+	replacement := nodetest.Start(f.t, nil).URL
+	f.connect(replacement).want("put @a new", "ok")
+	before, after := forwardTo(f.url), forwardTo(replacement)
+	first := f.movableAddress(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasPrefix(r.Header.Get("Accept"), "text/event-stream") {
+			after(w, r)
+		} else {
+			before(w, r)
+		}
+	})
+
+	c := f.connect(first.url, replacement)
+	c.want("watch @", "ok")
+	c.want("next", "")
+	c.want("next", "@a=new")
+
+	first.serve(unavailable("no_leader", ""))
+	c.want("get @a", "new")
+}
+
 // Nodes that predate the header ignore it, and don't report their origin.
 func unknownOriginIsAccepted(f *fixture) {
 	old := f.proxy(func(r *http.Request, _ string) action {

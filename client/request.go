@@ -63,7 +63,7 @@ type request struct {
 	onItem    func(kvbinary.Item[string]) // if set, receives that page's items instead of response.page
 
 	// readEvents, if set, asks for a stream of events and reads it. Its error is that of the attempt.
-	readEvents func(io.Reader) error
+	readEvents func(http.Header, io.Reader) error
 
 	// Timeout settings. Defaults are applied by withTimeouts.
 	wait             time.Duration // how long a long poll may block on the server

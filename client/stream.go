@@ -10,6 +10,7 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"time"
 )
 
@@ -77,16 +78,24 @@ func (f *feed) stream(ctx context.Context) {
 	r := f.newRequest(pollWait)
 	r.onStart = func(w *watchdog) { s.sent, s.watchdog = time.Now(), w }
 	r.transport, r.progressLimit = c.transport, s.firstEventLimit
-	r.readEvents = func(body io.Reader) error { return s.read(ctx, body) }
-
 	server := c.rotation.first()
+	r.readEvents = func(_ http.Header, body io.Reader) error {
+		c.rotation.recordServed(server, false)
+		return s.read(ctx, body)
+	}
+
 	resp, err := c.attempt(ctx, c.urls[server], r)
-	stalled := errors.Is(err, errAttemptTimeout) && !f.streams.leave && !f.stopped
-	f.streams.ended(s.sent, !f.streams.answered || stalled || errors.Is(err, errStreamLags))
+	lagged := errors.Is(err, errStreamLags)
+	broke := !lagged && !errors.Is(err, errStreamEnded) && !f.streams.leave && !f.stopped && ctx.Err() == nil
+	stalled := broke && errors.Is(err, errAttemptTimeout)
+	f.streams.ended(s.sent, !f.streams.answered || stalled || lagged)
+	if f.streams.leave {
+		f.pollsLeft = calmRounds
+	}
 
 	switch {
-	case stalled && f.streams.answered:
-		switched := c.rotation.recordFailure(server, true, resp.waitingSince)
+	case broke && f.streams.answered: // which is also how a node says that it has lost touch
+		switched := c.rotation.recordFailure(server, stalled, resp.waitingSince)
 		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && switched {
 			pool.CloseIdleConnections() // whatever broke this connection probably broke those too
 		}

@@ -143,6 +143,12 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 	if len(c.urls) > 1 {
 		r.ifOrigin = known.requiredAt(server)
 	}
+	if read := r.readEvents; read != nil && r.ifOrigin != "" {
+		r.readEvents = func(header http.Header, body io.Reader) error {
+			c.origins.record(known, server, response{status: http.StatusOK, header: header})
+			return read(header, body)
+		}
+	}
 
 	resp, err := c.roundTrip(httptrace.WithClientTrace(ctx, trace), server, r, w.progress)
 	resp.delivery = w.stop()
@@ -215,7 +221,7 @@ func (c *Client) roundTrip(ctx context.Context, server string, r request, progre
 
 	source := progressReader{resp.Body, progress}
 	if r.readEvents != nil && resp.StatusCode == http.StatusOK && strings.HasPrefix(resp.Header.Get("Content-Type"), eventStreamType) {
-		return response{}, r.readEvents(source)
+		return response{}, r.readEvents(resp.Header, source)
 	}
 
 	result := response{status: resp.StatusCode, header: resp.Header, etag: parseETag(resp.Header.Get("Etag"))}

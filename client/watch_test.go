@@ -215,6 +215,67 @@ func TestWatchLeavesSilentStream(t *testing.T) {
 	})
 }
 
+func TestWatchLeavesServerThatCutsItsStreamOff(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		db, sent := scriptedStream(t, func(_ context.Context, w io.Writer) {
+			_, _ = io.WriteString(w, pageEvent(1, `{"items":[]}`))
+			w.(*io.PipeWriter).CloseWithError(io.ErrUnexpectedEOF)
+		})
+		go states(t, db, time.Hour)(func(int) bool { return true })
+
+		if _, _, resumed := <-sent, <-sent, <-sent; resumed != "b:1 1" {
+			t.Errorf("resumed with %q, want the other address", resumed)
+		}
+	})
+}
+
+func TestWatchThatIsNotReadClosesItsStream(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		closed := make(chan struct{})
+		db, _ := scriptedStream(t, func(ctx context.Context, w io.Writer) {
+			_, _ = io.WriteString(w, pageEvent(2, `{"items":[{"key":"a"},{"key":"b"}]}`))
+			<-ctx.Done()
+			close(closed)
+		})
+		next, stop := iter.Pull(states(t, db, time.Hour))
+		defer stop()
+		next()
+		next()
+
+		start := time.Now()
+		<-closed
+		if took := time.Since(start); took != 6*time.Second {
+			t.Errorf("closed the stream after %v, want 6s", took)
+		}
+	})
+}
+
+// Each stream that a watch leaves costs a connection, and the next change waits for the new one.
+func TestWatchDoesNotLeaveAStreamWithEachBurst(t *testing.T) {
+	for name, tt := range map[string]struct {
+		body       time.Duration
+		valueBytes int
+	}{"slow loop": {body: time.Millisecond}, "very slow loop": {body: 2 * time.Second}, "large values": {valueBytes: 50_000}} {
+		t.Run(name, func(t *testing.T) {
+			inVirtualTime(t, func(t *testing.T) {
+				f, db := newFakeFeed(t, feedFaults{valueBytes: tt.valueBytes})
+				go func() {
+					for i := 0; pause(t.Context(), []time.Duration{10 * time.Second, 10 * time.Millisecond}[i%2]); i++ {
+						f.write()
+					}
+				}()
+
+				for range states(t, db, 5*time.Minute) {
+					time.Sleep(tt.body)
+				}
+				if _, streams := f.requests(); streams != 1 {
+					t.Errorf("opened %d streams, want 1", streams)
+				}
+			})
+		})
+	}
+}
+
 func TestWatchThatCannotCatchUpByPolling(t *testing.T) {
 	for name, tt := range map[string]struct{ noStreams, wantState, wantWarning bool }{
 		"uses a stream":     {wantState: true},

@@ -254,6 +254,22 @@ class ProtocolTest(Case):
         self.start_next()
         self.assertNotIn("wait", self.expect("poll", "p2", self.spare).query)
 
+    def test_stream_that_is_cut_off_leads_to_next_server(self) -> None:
+        self.open_stream().sock.shutdown(socket.SHUT_WR)
+        self.start_next()
+        self.expect("poll", "p2", self.spare)
+
+    def test_slow_loop_polls_until_it_has_been_quick_for_a_while(self) -> None:
+        self.open_stream()
+        self.now += 1500
+        state = self.start_next()
+        self.expect("poll", "p2").answer(page("p2"))  # a pause between two bursts
+        for n in range(2, 10):
+            self.expect("poll", f"p{n}").answer(page(f"p{n + 1}", a=n + 1))
+            state.result(TIMEOUT)
+            state = self.start_next()
+        self.expect("stream", "p10")
+
     def test_poll_confirms_the_time_at_which_it_was_sent(self) -> None:
         self.assertEqual(self.watch.confirmed, 0)
         state = self.start_next()

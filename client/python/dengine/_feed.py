@@ -9,13 +9,13 @@ import dataclasses
 import math
 import random
 from typing import Any, Mapping
-from urllib.parse import urlencode
+from urllib.parse import quote_plus
 
 from ._cluster import BLOCKING_PROGRESS_LIMIT, POLL_WAIT, Cluster, Limits, log, unexpected_response
 from ._connection import Attempt, AttemptTimeout, Watchdog
 from ._errors import Error
 from ._stop import Stop, Stopped, uptime
-from ._stream import Event, Stream
+from ._stream import Event, Stream, StreamEnded
 from ._values import Item, parse_object, to_item, to_key
 
 _RESYNC_DELAY = 0.1  # delay before rereading all keys after a too_old error
@@ -28,6 +28,10 @@ _MIN_FIRST_EVENT_LIMIT = 0.5
 _MAX_SILENCE = POLL_WAIT + BLOCKING_PROGRESS_LIMIT  # after the first event; heartbeats come every 3 s
 _MAX_UNREAD_TIME = 1.0  # how long a stream may go unread before its events are not worth reading
 _MAX_SKIPPING = 0.1  # how long a feed skips queued states before it gives up on their stream
+
+# After a slow turn, it takes this many quick ones in a row to return to a stream. A pause does not count, or each
+# burst of changes would cost a connection.
+_CALM_ROUNDS = 8
 
 # Leaving a stream costs its connection, so a feed opens at most one per interval. After failures, it polls for
 # four times as long each time.
@@ -76,9 +80,11 @@ class Feed:
     def __init__(self, cluster: Cluster, prefix: bytes, stop: Stop):
         self._cluster = cluster
         self._prefix = prefix
+        self._base_path = "/kv?consistency=linearizable&prefix=" + quote_plus(prefix)
         self._stop = stop
 
         self._prefers_poll = True  # the next request must be a poll
+        self._polls_left = 0  # rounds with changes to go before the next stream
         self._last_heard = -math.inf  # when the last page or heartbeat arrived
         self._round_trip = 0.0  # of the last poll that did not wait
         self._behind_since: float | None = None  # when the first page after the last complete round arrived
@@ -93,6 +99,10 @@ class Feed:
         self._prefers_poll = True
         if immediately:
             self._last_heard = -math.inf
+
+    def keep_polling(self) -> None:
+        """Makes the feed poll for the next few changes."""
+        self._polls_left = _CALM_ROUNDS
 
     def read(self, pending: Round) -> Round | None:
         """Adds pages to a new round until it is complete, and returns it, or None once stop is set.
@@ -116,6 +126,9 @@ class Feed:
             if isinstance(error, Stopped):
                 return None
             raise
+
+        if pending.updates and self._polls_left:
+            self._polls_left -= 1
         return pending
 
     def _can_resume(self, source: OpenStream) -> bool:
@@ -128,11 +141,11 @@ class Feed:
         if self._prefers_poll:
             return False
         if not pending.is_partial:
-            return now >= self._stream_due
+            return not self._polls_left and now >= self._stream_due
         return now - (self._behind_since or now) > _MAX_POLLED_ROUND and (self._streams_work or now >= self._stream_due)
 
     def _path(self, position: str, wait: float) -> str:
-        path = "/kv?consistency=linearizable&" + urlencode({"prefix": self._prefix, "since": position})
+        path = f"{self._base_path}&since={quote_plus(position)}"
         return f"{path}&wait={wait}s" if wait else path
 
     def _poll(self, pending: Round) -> None:
@@ -217,7 +230,9 @@ class Feed:
                 if isinstance(error, AttemptTimeout):
                     self._cluster.switch_from(source.stream.server)
             self._leave_stream(pending)
-        except OSError:
+        except OSError as error:
+            if source.answered and not isinstance(error, StreamEnded):  # as when a node has lost touch
+                self._cluster.switch_from(source.stream.server)
             self._leave_stream(pending)
 
     def _add_event(self, pending: Round, source: OpenStream, event: Event) -> None:

@@ -23,6 +23,10 @@ _CHUNK_HEADER = re.compile(rb"(?:\r\n)?([0-9A-Fa-f]+)[^\r\n]*\r\n")  # includes 
 _MAX_CHUNK_HEADER = 1024
 
 
+class StreamEnded(ConnectionError):
+    """The server has completed the response, as opposed to cutting it off."""
+
+
 class Event(NamedTuple):
     id: str
     name: str
@@ -62,12 +66,14 @@ class Stream:
         self.close = weakref.finalize(self, connection.close)
         self._connection = connection
         self._receiver = receiver
-        self._events: collections.deque[bytes] = collections.deque()
-        self._unfinished = bytearray()  # the start of the next event
-        self._undecoded = start
+        self._events: collections.deque[Event] = collections.deque()
+        self._fields: dict[bytes, bytes] = {}  # of the next event
+        self._line: list[bytes] = []  # the parts of its next line
+        self._undecoded = b""  # the start of a chunk's header
+        self._is_chunked = is_chunked
         self._chunk_left = 0 if is_chunked else sys.maxsize
-        self._ended = False
-        self._decode()
+        self._end: type[ConnectionError] | None = None
+        self._decode(start)
 
     def is_ours(self) -> bool:
         return self._connection.is_ours()
@@ -75,42 +81,51 @@ class Stream:
     def next_event(self, block: bool) -> Event | None:
         """Returns the next event, or None if block is false and none has arrived. Raises OSError at the end."""
         while not self._events:
-            if self._ended:
-                raise ConnectionError("the stream ended")
+            if self._end:
+                raise self._end("the stream ended")
             data = self._receiver.receive(_READ_SIZE, block)
             if data is None:
                 return None
-            self._ended = not data
-            self._undecoded += data
-            self._decode()
+            if not data:
+                self._end = ConnectionError if self._is_chunked else StreamEnded
+            self._decode(self._undecoded + data)
+        return self._events.popleft()
 
-        fields = {}
-        for line in self._events.popleft().split(b"\n"):
-            name, _, value = line.partition(b": ")
-            fields[name] = value
-        return Event(fields.get(b"id", b"").decode("latin-1"), fields.get(b"event", b"").decode("latin-1"), fields.get(b"data", b""))
-
-    def _decode(self) -> None:
+    def _decode(self, data: bytes) -> None:
         """Removes the chunks' framing from the received bytes, and queues the events that are now complete."""
-        data, offset, searched = self._undecoded, 0, len(self._unfinished)
-        while offset < len(data) and not self._ended:
+        offset = 0
+        while offset < len(data) and not self._end:
             if not self._chunk_left:
                 header = _CHUNK_HEADER.match(data, offset)
                 if not header:
-                    self._ended = len(data) - offset > _MAX_CHUNK_HEADER
+                    self._end = ConnectionError if len(data) - offset > _MAX_CHUNK_HEADER else None
                     break
                 offset, self._chunk_left = header.end(), int(header[1], 16)
-                self._ended = not self._chunk_left
+                self._end = None if self._chunk_left else StreamEnded
 
-            part = data[offset:offset + self._chunk_left]
-            self._unfinished += part
-            self._chunk_left -= len(part)
-            offset += len(part)
+            end = min(offset + self._chunk_left, len(data))
+            self._add_lines(data, offset, end)
+            self._chunk_left -= end - offset
+            offset = end
         self._undecoded = data[offset:]
 
-        end = self._unfinished.rfind(b"\n\n", max(searched - 1, 0))
-        if end >= 0:
-            self._events.extend(self._unfinished.take_bytes(end + 2).split(b"\n\n")[:-1])
+    def _add_lines(self, data: bytes, start: int, end: int) -> None:
+        # On large values, find is many times as fast as split, or as a search for two bytes.
+        while (newline := data.find(b"\n", start, end)) >= 0:
+            line = data[start:newline]
+            start = newline + 1
+            if self._line:
+                line, self._line = b"".join([*self._line, line]), []
+
+            if line:
+                name, _, value = line.partition(b": ")
+                self._fields[name] = value
+            else:
+                field, self._fields = self._fields.get, {}
+                self._events.append(Event(field(b"id", b"").decode("latin-1"), field(b"event", b"").decode("latin-1"), field(b"data", b"")))
+
+        if start < end:
+            self._line.append(data[start:end])
 
 
 class _Receiver(io.RawIOBase):

@@ -41,7 +41,7 @@ class Watch(Iterator[_T]):
         self._stream: OpenStream | None = None  # continues from that position; a read takes it away until it is applied
         self._confirmed = -math.inf, 0.0  # as an uptime and as a timestamp
 
-        self._first = True
+        self._turns = 0  # the number of values yielded
         self._read_unfinished = False  # a read has started, and its result has not been applied
         self._yielded_at: float | None = None  # set while the caller has its turn
 
@@ -90,6 +90,8 @@ class Watch(Iterator[_T]):
         if yielded_at and (uptime() - yielded_at > _QUICK_TURN or Cluster.last_write > yielded_at):
             stream = None  # the states that are on their way may be outdated, or lack the caller's writes
             self._feed.poll_next()
+            if self._turns > 1:  # the first one is often slow only because it has all keys
+                self._feed.keep_polling()
         if self._read_unfinished:
             self._feed.poll_next(immediately=True)  # an interrupted wait can't tell a hung server from unchanged keys
 
@@ -107,10 +109,10 @@ class Watch(Iterator[_T]):
 
         if received.confirmed > self._confirmed[0]:
             self._confirmed = received.confirmed, _to_timestamp(received.confirmed)
-        return changed if changed or self._first else None
+        return changed if changed or not self._turns else None
 
     def _hand_over(self, changed: list[Item]) -> _T:
-        self._first = False
+        self._turns += 1
         result = self._make_result(self._items, changed)
         self._yielded_at = uptime()
         return result
