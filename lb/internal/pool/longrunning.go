@@ -43,6 +43,9 @@ func (p *Pool) UntrackLongRunning(client netip.Addr) { p.longRunning.Release(cli
 // LongRunning returns the number of long-running requests.
 func (p *Pool) LongRunning() int64 { return p.longRunning.Used() }
 
+// LongRunningOf is like LongRunning but counts only the given client's requests.
+func (p *Pool) LongRunningOf(client netip.Addr) int64 { return p.longRunning.UsedBy(client) }
+
 // AtLongRunningLimit reports whether long-running requests hold at least half of the connections.
 func (p *Pool) AtLongRunningLimit() bool {
 	used := p.LongRunning()

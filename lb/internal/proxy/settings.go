@@ -43,6 +43,10 @@ type Settings struct {
 	// read is then retried on a dedicated connection, in case only the mux's connection was lost.
 	MuxReadTimeout time.Duration
 
+	// WatchLifetime is for how long a watch with the wait parameter is resumed. Its client reconnects by
+	// itself if it is still reading, and would otherwise hold its connections for good.
+	WatchLifetime time.Duration
+
 	DrainTimeout time.Duration
 
 	// BackendConnsLimit describes the limit on connections per backend for an error message, and says how to raise it.

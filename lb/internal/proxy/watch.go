@@ -19,6 +19,9 @@ const (
 	// These limits keep a watch from circling among nodes that end it immediately.
 	minResumeInterval = 100 * time.Millisecond
 	maxEmptyStreams   = 3
+
+	// turnPause is how long a watch that has given way stands back, so that a held request gets its connection.
+	turnPause = 2 * maxBackoff
 )
 
 var errNotResumed = errors.New("the watch could not be resumed")
@@ -46,6 +49,16 @@ func (x *exchange) watchResumer() upstream.ResumeFunc {
 	emptyStreams := 0
 
 	return func(failure error, isEmpty bool) error {
+		gaveWay := errors.Is(failure, upstream.ErrTurnOver)
+		if gaveWay {
+			failure = nil
+			time.Sleep(turnPause)
+		}
+		isOld := time.Since(x.req.arrived) >= x.req.settings.WatchLifetime
+		if x.req.pollWait > 0 && (gaveWay || isOld) {
+			return upstream.ErrWatchOver
+		}
+
 		emptyStreams++
 		if !isEmpty {
 			emptyStreams = 0

@@ -153,7 +153,7 @@ func (s *stream) end(cause error) {
 	s.all.remove(s)
 
 	switch {
-	case s.kind == watch && (cause == ErrOutOfTouch || cause == ErrStranded):
+	case s.kind == watch && (cause == ErrOutOfTouch || cause == ErrStranded || cause == ErrTurnOver):
 	case s.isHTTP10: // without chunks, a close would look like the end of the body
 		s.client.Reset()
 	default:

@@ -128,8 +128,8 @@ func (t *Trip) Run(order Order) Result {
 		responses:   backend.Outlier.Responses.Load(),
 		respondedAt: order.Start,
 	}
-	if !t.admit() {
-		return t.unreachable(ErrLongRunningLimit)
+	if err := t.admit(); err != nil {
+		return t.unreachable(err)
 	}
 
 	backend.Requests.Add(1)

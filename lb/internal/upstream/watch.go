@@ -20,6 +20,9 @@ const watchSilence = 5 * time.Second
 // ErrWatchSilent ends a node's stream after watchSilence.
 var ErrWatchSilent = errors.New("the node sent no heartbeat")
 
+// ErrWatchOver is returned by a ResumeFunc to complete the response.
+var ErrWatchOver = errors.New("the client resumes the watch itself")
+
 // A ResumeFunc runs further attempts on the Trip, and returns nil once one of them has got a watch's stream.
 // failure is nil if the last stream was complete, and isEmpty is set if it delivered no event.
 type ResumeFunc func(failure error, isEmpty bool) error
@@ -29,8 +32,8 @@ func (t *Trip) IsWatch() bool {
 	return t.req.IsWatch && t.response.Status == fasthttp.StatusOK && t.response.IsEventStream()
 }
 
-// RelayWatch is like Relay, but joins the streams of one node after another into a single response. That never
-// completes, so a client such as curl reports its end as an error.
+// RelayWatch is like Relay, but joins the streams of one node after another into a single response. That only
+// completes with ErrWatchOver, so a client such as curl reports any other end as an error.
 func (t *Trip) RelayWatch(resume ResumeFunc, done RelayFunc) {
 	r := &watchRelay{trip: t}
 	r.events.memory = r
@@ -43,7 +46,9 @@ func (t *Trip) RelayWatch(resume ResumeFunc, done RelayFunc) {
 		}
 		t.req.Headers.Reread()
 		r.events.out = w
-		err = r.run(resume)
+		if err = r.run(resume); errors.Is(err, ErrWatchOver) {
+			err = nil
+		}
 		return err
 	}
 	t.req.Client.Send(http1.Chunked, write, func() { done(r.events.sent, err) })
