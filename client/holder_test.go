@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // This file contains the scenarios for the values of locks and registrations. TestScenarios runs them.
@@ -59,6 +60,41 @@ func registrationKeepsNewValue(f *fixture) {
 	c.want("unregister", "ok")
 	c.want("set-registered up", "error")
 	f.wantAbsent("@web")
+}
+
+// After an outage, a whole fleet would otherwise rewrite its keys, and each write goes to every watcher.
+func lateRenewalKeepsETag(f *fixture) {
+	var down atomic.Bool
+	var writesAfterOutage atomic.Int64
+	url := f.proxy(func(r *http.Request, _ string) action {
+		switch {
+		case down.Load() && isWrite(r):
+			return http.StatusServiceUnavailable
+		case down.Load(): // the client reads its key once it has given up on the renewal
+			writesAfterOutage.Store(0)
+			down.Store(false)
+		case isWrite(r):
+			writesAfterOutage.Add(1)
+		}
+		return forward
+	})
+	c := f.connect(url)
+	c.want("register @web up 3", "ok")
+	f.waitForValue("@web", "up")
+
+	// Extend the key, so that it survives however slow the machine is.
+	down.Store(true)
+	touch := fmt.Sprintf(`{"then":[{"touch":%q,"ttl":"1h"}]}`, f.key("@web"))
+	if resp, err := harness.Do(http.DefaultClient, http.MethodPost, f.url+"/kv/txn", touch, "Content-Type: application/json"); err != nil || resp.Status != http.StatusOK {
+		f.t.Fatalf("extending the key: %+v, %v", resp, err)
+	}
+	want := f.get("@web").ETag
+
+	harness.Until(f.t, "two more renewals", func() bool { return !down.Load() && writesAfterOutage.Load() >= 2 })
+	if got := f.get("@web").ETag; got != want {
+		f.t.Errorf("ETag after the outage = %d, want %d as before", got, want)
+	}
+	c.want("unregister", "ok")
 }
 
 func registrationSurvivesRejectedValue(f *fixture) {

@@ -110,7 +110,7 @@ func (l *lease) put(ctx context.Context, deadline time.Time, etag uint64) error 
 	return nil
 }
 
-// adopt claims the key written by a put whose response was lost, and resets its TTL. Repeating the
+// adopt claims a key that we wrote, perhaps by a put whose response was lost, and resets its TTL. Repeating the
 // put would change the ETag, leaving us with the same problem if that response were lost too.
 func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) error {
 	l.etag = etag

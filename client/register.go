@@ -83,7 +83,9 @@ func (l *lease) replace(ctx, graceCtx context.Context, deadline time.Time) error
 			return err
 		}
 
-		if l.inDoubt && it.ETag != 0 && it.Value == l.value { // the response to our put was lost
+		// The key is still ours if it has outlasted an outage, or if only the response to our put was lost.
+		// Writing it again would wake every watcher.
+		if it.ETag != 0 && it.Value == l.value && (it.ETag == l.etag || l.inDoubt) {
 			err = l.adopt(ctx, deadline, it.ETag)
 		} else {
 			err = l.put(graceCtx, deadline, it.ETag)

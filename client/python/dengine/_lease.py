@@ -94,7 +94,9 @@ class Lease:
         while True:
             item, _ = self.get(deadline, self.stop)
             with contextlib.suppress(ConditionFailed):
-                if self._in_doubt and item and item.value == self._value:  # the response to our put was lost
+                # The key is still ours if it has outlasted an outage, or if only the response to our put was lost.
+                # Writing it again would wake every watcher.
+                if item and item.value == self._value and (item.etag == self.etag or self._in_doubt):
                     self._adopt(item, deadline)
                 else:
                     self._put(deadline, item.etag if item else 0)
