@@ -33,3 +33,29 @@ func TestCancelledProposalFreesItsBuffer(t *testing.T) {
 		t.Errorf("bytes pending after the only proposal was cancelled = %d, want 0", got)
 	}
 }
+
+// The memory limit only counts the part of a buffer that is in use.
+func TestWriteOnlyReusesBufferOfSimilarSize(t *testing.T) {
+	t.Parallel()
+	const pooledBytes = 100_000
+	for valueBytes, wantReuse := range map[int]bool{10: false, pooledBytes - 1000: true} {
+		p := &Proposer{
+			cfg:     Config{CheckFormat: func(uint64) error { return nil }},
+			queue:   make(chan *proposal, 1),
+			stopCtx: t.Context(),
+		}
+		p.pool.New = func() any {
+			return &proposal{Commands: Commands{encoded: make([]byte, 1, pooledBytes), count: 1}, done: make(chan decision, 1)}
+		}
+		go p.Propose(t.Context(), &kv.Command{Op: kv.OpPut, Key: []byte("k"), Value: make([]byte, valueBytes)}) //nolint:errcheck // ends with the test
+
+		pr := <-p.queue
+		pr.claim()
+		if reused := cap(pr.encoded) == pooledBytes; reused != wantReuse {
+			t.Errorf("value of %d bytes: buffer reused = %t, want %t", valueBytes, reused, wantReuse)
+		}
+		if pr.Len() != 1 {
+			t.Errorf("value of %d bytes: the proposal has %d commands, want 1", valueBytes, pr.Len())
+		}
+	}
+}

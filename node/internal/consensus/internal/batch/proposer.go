@@ -139,9 +139,10 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 // Propose appends a command to the log and returns its result once this node has applied it. Every
 // error wraps outcome.ErrNotApplied or outcome.ErrOutcomeUnknown.
 func (p *Proposer) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
-	var one Commands
-	one.Add(c, 0)
-	results, err := p.ProposeAll(ctx, &one)
+	// maxPendingBytes does not count spare capacity, and thousands of small writes can be waiting.
+	pr := p.newProposal(min(2*len(c.Value), maxPooledBytes))
+	pr.Add(c, 0)
+	results, err := p.propose(ctx, pr)
 	if err != nil {
 		return kv.Result{}, err
 	}
@@ -150,20 +151,26 @@ func (p *Proposer) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 
 // ProposeAll is like Propose but appends several commands together. It returns one result per
 // command and leaves c empty.
-//
-// Every proposal goes through ProposeAll. It rejects commands that some member cannot decode, since
-// they would block replication.
 func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, error) {
+	pr := p.newProposal(maxPooledBytes)
+	pr.Commands, *c = *c, pr.Commands // swap buffers with the caller to avoid a copy
+	return p.propose(ctx, pr)
+}
+
+// newProposal returns an empty proposal, which may reuse a buffer of up to maxBytes.
+func (p *Proposer) newProposal(maxBytes int) *proposal {
 	pr := p.pool.Get().(*proposal)
-	if cap(pr.encoded) > maxPooledBytes {
+	if cap(pr.encoded) > maxBytes {
 		pr.encoded = nil
 	}
+	pr.Reset()
 	pr.claimed.Store(false)
+	return pr
+}
 
-	// Swap buffers with the caller to avoid a copy.
-	pr.Commands, *c = *c, pr.Commands
-	c.Reset()
-
+// propose queues pr and waits for its results. It rejects commands that some member cannot decode,
+// since they would block replication.
+func (p *Proposer) propose(ctx context.Context, pr *proposal) ([]kv.Result, error) {
 	if err := p.cfg.CheckFormat(pr.format); err != nil {
 		return nil, outcome.NotApplied(err)
 	}
