@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // overwriteFreeBuffers borrows and fills several buffers of each size, as other requests would. It
@@ -61,4 +62,21 @@ func TestBuffersAreNotReusedUntilRequestIsOver(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// Otherwise, a client could use up the memory with a few packets on each connection.
+func TestBodyIsChargedForAtMostTwiceWhatHasArrived(t *testing.T) {
+	t.Parallel()
+	const announced, sent = 1 << 20, 40_000
+	s := startServer(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+
+	c.send(fmt.Sprint(putHead, announced, "\r\n\r\n", repeat("a", sent)))
+	harness.Until(t, "the first part has been charged", func() bool { return s.Stats().Memory >= sent })
+	if got := s.Stats().Memory; got > 2*sent {
+		t.Errorf("%d bytes are reserved, want at most %d", got, 2*sent)
+	}
+
+	c.send(repeat("b", announced-sent))
+	c.wantBodies("served /put " + repeat("a", sent) + repeat("b", announced-sent))
 }

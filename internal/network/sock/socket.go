@@ -127,6 +127,28 @@ func Send(fd uintptr, p []byte) (int, error) {
 	return ignoringEINTR(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
+// WriteNow writes as much of p as the kernel takes without waiting, and returns how much that was. It
+// writes nothing unless c is a *net.TCPConn. If the connection has failed, writing the rest fails too.
+func WriteNow(c net.Conn, p []byte) (sent int) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return 0
+	}
+	raw, _ := tcp.SyscallConn() // fails only for a nil connection
+
+	_ = raw.Write(func(fd uintptr) bool {
+		for sent < len(p) {
+			n, err := Send(fd, p[sent:])
+			if err != nil {
+				break
+			}
+			sent += n
+		}
+		return true
+	})
+	return sent
+}
+
 // ignoringEINTR calls rawIO, retrying if it is interrupted by a signal.
 func ignoringEINTR(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
 	for {

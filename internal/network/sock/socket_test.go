@@ -124,3 +124,26 @@ func TestReadAndWriteFailAfterPeerResetsConnection(t *testing.T) {
 		t.Errorf("Write after the peer reset the connection = %d, %v; want 0 and an error", n, err)
 	}
 }
+
+func TestWriteNowReportsWhatTheKernelTook(t *testing.T) {
+	t.Parallel()
+	ours, theirs := connPair(t)
+	data := make([]byte, 64<<20) // more than the kernel can buffer
+	_, _ = rand.NewChaCha8([32]byte{2}).Read(data)
+
+	sent := WriteNow(ours.Conn, data)
+	if sent == 0 || sent == len(data) {
+		t.Fatalf("WriteNow = %d, want part of %d bytes", sent, len(data))
+	}
+	if err := ours.CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+
+	got, err := io.ReadAll(theirs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !bytes.Equal(got, data[:sent]) {
+		t.Errorf("the peer received %d bytes that differ from the first %d", len(got), sent)
+	}
+}

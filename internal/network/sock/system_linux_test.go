@@ -51,3 +51,18 @@ func configureNetwork(t *testing.T, program string, args ...string) {
 		harness.Skip(t, program, "cannot configure the loopback interface:", err, string(out))
 	}
 }
+
+func TestPendingCountsUnreadBytes(t *testing.T) {
+	t.Parallel()
+	ours, theirs := connPair(t)
+	if _, err := io.WriteString(theirs, "request"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(ours, make([]byte, 2)); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := ours.Pending(); got != 5 {
+		t.Errorf("Pending = %d, want 5", got)
+	}
+}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/dengine/dengine/internal/network/sock"
 )
 
 // Requests to members have no fixed deadline. As long as a request is making progress, there is no
@@ -49,6 +51,12 @@ type progress struct {
 	idleTicks, ageTicks int // guarded by Port.mu
 }
 
+// recordSent notes that the kernel has accepted n bytes of a large message.
+func (p *progress) recordSent(n int) {
+	p.advanced.Store(true)
+	p.buffered.Add(int32((n + chunkBytes - 1) / chunkBytes))
+}
+
 // BeginWait marks the start of a wait for the member. Until the matching EndWait, the port will
 // close the connection if it stalls. Waits can overlap.
 func (c *Outbound) BeginWait() { c.progress.waits.Add(1) }
@@ -77,14 +85,17 @@ func (c *Outbound) Write(b []byte) (sent int, err error) {
 		return n, c.translateError(err, alreadyStalled)
 	}
 
-	for chunk := range slices.Chunk(b, chunkBytes) {
+	// On a fast link, the kernel has room for the whole message, and chunks would only add packets.
+	if sent = sock.WriteNow(c.Conn, b); sent > 0 {
+		c.progress.recordSent(sent)
+	}
+	for chunk := range slices.Chunk(b[sent:], chunkBytes) {
 		n, err := c.Conn.Write(chunk)
 		sent += n
 		if err != nil {
 			return sent, c.translateError(err, alreadyStalled)
 		}
-		c.progress.advanced.Store(true)
-		c.progress.buffered.Add(1)
+		c.progress.recordSent(n)
 	}
 	return sent, nil
 }

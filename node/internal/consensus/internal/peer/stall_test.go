@@ -1,7 +1,10 @@
 package peer
 
 import (
+	"bytes"
+	"crypto/rand"
 	"errors"
+	"io"
 	"net"
 	"testing"
 	"time"
@@ -36,5 +39,46 @@ func TestStalledConnectionCannotBeReused(t *testing.T) {
 	}
 	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("Read on a connection that was closed for stalling: error = %v, want %v", err, net.ErrClosed)
+	}
+}
+
+// On a slow link, what the kernel accepts in one go can take many seconds to arrive.
+func TestLargeMessageExtendsWaitForResponse(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	conn, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	theirs, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer theirs.Close()
+
+	message := make([]byte, 16<<20) // more than the kernel takes at once
+	rand.Read(message)
+	received := make(chan []byte)
+	go func() {
+		b, _ := io.ReadAll(theirs) // an error shows as missing data
+		received <- b
+	}()
+
+	c := &Outbound{Conn: conn}
+	if n, err := c.Write(message); n != len(message) || err != nil {
+		t.Errorf("Write = %d, %v; want %d, nil", n, err, len(message))
+	}
+	conn.Close()
+
+	if got := <-received; !bytes.Equal(got, message) {
+		t.Errorf("the member received %d bytes that differ from the message", len(got))
+	}
+	if got, want := int(c.progress.buffered.Load()), len(message)/chunkBytes; got < want {
+		t.Errorf("%d chunks count as in transit, want at least %d", got, want)
 	}
 }
