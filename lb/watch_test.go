@@ -81,7 +81,10 @@ func startWatchTest(t *testing.T, configure func(*lb.Config), headers ...string)
 			}
 			r := watchRequest{t: t, node: n, header: new(fasthttp.RequestHeader), conn: ctx.Conn()}
 			ctx.Request.Header.CopyTo(r.header)
-			w.requests <- r
+			select {
+			case w.requests <- r:
+			case <-t.Context().Done():
+			}
 			<-t.Context().Done()
 		})
 	}
@@ -259,6 +262,8 @@ func TestWatchKeepsItsShareOfBackendConnections(t *testing.T) {
 func TestWatchesLeaveTheLeaderConnectionsForUploads(t *testing.T) {
 	t.Parallel()
 	w := startWatchTest(t, func(cfg *lb.Config) { cfg.BackendConns = 8 })
+	w.first.send(watchEvent("1", "a"))
+	w.wantPage("1=a") // by now, the balancer counts the stream
 	go w.first.keepTalking()
 
 	watches := map[string]int{w.first.node.id: 1}

@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
@@ -37,6 +38,9 @@ type eventWriter struct {
 	isPassing bool // out has received part of an event
 	lastByte  byte // that out has received
 
+	hasHeartbeat bool
+	confirmed    time.Duration // by the heartbeats that out has received
+
 	held     *bytes.Buffer // the start of the next event; nil if there is none
 	reserved int
 }
@@ -58,6 +62,7 @@ func (w *eventWriter) Write(p []byte) (int, error) {
 	last, end := findEvents(rest, searched)
 	if end > 0 {
 		w.noteID(rest[last:])
+		w.noteHeartbeats(rest[:end])
 		if err := w.send(rest[:end]); err != nil {
 			return 0, err
 		}
@@ -133,12 +138,25 @@ func (w *eventWriter) dropUnfinished() {
 	}
 }
 
-// noteID records the ID of the event that p starts with, if it has one that fits in a header.
-func (w *eventWriter) noteID(p []byte) {
+// eventID returns the ID of the event that p starts with, if it has one that fits in a header.
+func eventID(p []byte) (id []byte, ok bool) {
 	line, _, _ := bytes.Cut(p, []byte("\n"))
-	id, ok := bytes.CutPrefix(line, []byte(protocol.EventID))
-	if ok && len(id) < freeEventBytes && !bytes.ContainsFunc(id, http1.IsControl) {
+	id, ok = bytes.CutPrefix(line, []byte(protocol.EventID))
+	return id, ok && len(id) < freeEventBytes && !bytes.ContainsFunc(id, http1.IsControl)
+}
+
+func (w *eventWriter) noteID(p []byte) {
+	if id, ok := eventID(p); ok {
 		w.lastID = append(w.lastID[:0], id...)
+	}
+}
+
+func (w *eventWriter) noteHeartbeats(events []byte) {
+	for len(events) > 0 {
+		var beat heartbeat
+		if _, beat, events = cutHeartbeat(events); beat.event != nil {
+			w.hasHeartbeat, w.confirmed = true, max(w.confirmed, beat.confirmed)
+		}
 	}
 }
 

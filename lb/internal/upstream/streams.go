@@ -42,6 +42,7 @@ type Streams struct {
 	isSwept   bool                 // a sweep is scheduled
 
 	avoidedSince map[*routing.Backend]time.Time // see routing.View.ShouldMoveRead
+	groups       map[groupKey]*watchGroup
 }
 
 type streamKind uint8
@@ -73,6 +74,8 @@ type stream struct {
 	// Guarded by Streams.mu.
 	isTracked bool  // counted as long-running by the backend's pool, and so open to eviction
 	cause     error // why it was ended, if it was
+
+	subscriber *subscriber // if not nil, it has taken the place of conn
 }
 
 // openStream registers the attempt's response with Streams. The caller must call close.
@@ -159,7 +162,12 @@ func (s *stream) end(cause error) {
 	default:
 		s.client.CloseSoon()
 	}
-	_ = s.conn.Close()
+
+	if s.subscriber != nil {
+		s.subscriber.leave()
+	} else {
+		_ = s.conn.Close()
+	}
 }
 
 // close unregisters the stream, and returns why it was cut short if that was done by end.

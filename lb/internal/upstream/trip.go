@@ -9,7 +9,7 @@
 // Only one goroutine at a time uses a Trip. Helper goroutines exist only for long-running requests: one
 // sends a large body (bodysender.go), one waits for the client of a quiet stream to leave (stream.go), and
 // one copies the reverse direction of a tunnel. All of them are done by the time Close returns. Streams ends
-// streamed responses and tunnels from the outside.
+// streamed responses and tunnels from the outside, and identical watches share a stream (sharedwatch.go).
 package upstream
 
 import (

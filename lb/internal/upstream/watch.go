@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"net/netip"
 	"os"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"
 	"golang.org/x/sys/unix"
 )
@@ -36,7 +39,7 @@ func (t *Trip) IsWatch() bool {
 // completes with ErrWatchOver, so a client such as curl reports any other end as an error.
 func (t *Trip) RelayWatch(resume ResumeFunc, done RelayFunc) {
 	r := &watchRelay{trip: t}
-	r.events.memory = r
+	r.events.memory = t.eventMemory(t.req.ClientAddr)
 
 	err := ErrClientGone // in case the server never calls write
 	write := func(w io.Writer) error {
@@ -58,6 +61,7 @@ func (t *Trip) RelayWatch(resume ResumeFunc, done RelayFunc) {
 type watchRelay struct {
 	trip   *Trip
 	events eventWriter
+	pace   pace // of its own streams
 }
 
 // run returns why the watch cannot go on.
@@ -83,16 +87,33 @@ func (r *watchRelay) run(resume ResumeFunc) error {
 	}
 }
 
-// relayStream forwards the current attempt's events. It returns nil if the node completes its response.
+// relayStream forwards the current attempt's events, or those of a shared stream that takes its place. It
+// returns nil if neither the node nor the client has failed.
 func (r *watchRelay) relayStream() error {
 	t := r.trip
 	t.releaseBuffers()
 	s := t.openStream(watch)
+	group := s.all.joinGroup(groupKey{s.backend, describeWatch(&t.req.Client.Head)})
 	stop := s.client.OnDisconnect(s.clientLeft)
-	err := r.copy(s)
-	stop()
 
-	if err = cmp.Or(s.close(), err); err == nil {
+	body := t.response.Body(s.conn.Reader, 0)
+	err := readWatch(s.conn, body, s.await, func(b batch, goesOn bool) error {
+		if b.writeTo(&r.events) != nil {
+			return ErrClientStalled
+		}
+		if goesOn && r.subscribe(s, group, body) {
+			return errSubscribed
+		}
+		return nil
+	})
+	if err == errSubscribed {
+		t.Discard() // it still counts as long-running, so that there is room for it to resume
+		err = r.copyShared(s)
+	}
+	stop()
+	s.all.leaveGroup(group)
+
+	if err = cmp.Or(s.close(), err); err == nil && t.conn != nil {
 		s.backend.Pool.Release(t.conn, t.response.KeepAlive)
 		t.conn = nil
 	}
@@ -101,11 +122,12 @@ func (r *watchRelay) relayStream() error {
 	return err
 }
 
-func (r *watchRelay) copy(s *stream) error {
-	body := r.trip.response.Body(s.conn.Reader, 0)
+// readWatch passes a node's stream to forward as it arrives, until either fails. It returns nil if the node
+// completes its response. await is like conn.Await.
+func readWatch(conn *pool.Conn, body io.Reader, await func(time.Time) error, forward func(b batch, goesOn bool) error) error {
 	for isBulk := false; ; {
 		if !isBulk {
-			err := s.await(time.Now().Add(watchSilence))
+			err := await(time.Now().Add(watchSilence))
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				return ErrWatchSilent
 			}
@@ -116,36 +138,46 @@ func (r *watchRelay) copy(s *stream) error {
 
 		var b batch
 		var err error
-		s.conn.Poll(func() { b, err = readBatch(body) })
-		if b.writeTo(&r.events) != nil {
-			return ErrClientStalled
+		conn.Poll(func() { b, err = readBatch(body) })
+		goesOn := err == nil || errors.Is(err, unix.EAGAIN)
+		if err := forward(b, goesOn); err != nil {
+			return err
 		}
 
 		switch {
 		case err == io.EOF:
 			return nil
-		case err != nil && !errors.Is(err, unix.EAGAIN):
+		case !goesOn:
 			return err
 		}
 		isBulk = b.n >= bulkBytes // reading on without a wait saves a copy
 	}
 }
 
-// reserve is like Trip.reserveResponse, but for memory that is released before the request ends.
-func (r *watchRelay) reserve(bytes int) bool {
-	req, shares := r.trip.req, r.trip.env.ResponseShares
-	if !shares.TryAcquire(req.ClientAddr, int64(bytes), int64(req.Limits.MemoryBytes/2)) {
+// eventMemory is like Trip.reserveResponse, but for memory that is released before the request ends.
+type eventMemory struct {
+	server *httpserver.Server
+	shares *connlimit.Shares
+	payer  netip.Addr // zero for the shared streams, which all count as one client
+	limit  int64
+}
+
+func (t *Trip) eventMemory(payer netip.Addr) eventMemory {
+	return eventMemory{t.req.Client.Server(), t.env.ResponseShares, payer, int64(t.req.Limits.MemoryBytes / 2)}
+}
+
+func (m eventMemory) reserve(bytes int) bool {
+	if !m.shares.TryAcquire(m.payer, int64(bytes), m.limit) {
 		return false
 	}
-	if !req.Client.Server().Reserve(req.ClientAddr, bytes) {
-		shares.Release(req.ClientAddr, int64(bytes))
+	if !m.server.Reserve(m.payer, bytes) {
+		m.shares.Release(m.payer, int64(bytes))
 		return false
 	}
 	return true
 }
 
-func (r *watchRelay) release(bytes int) {
-	req := r.trip.req
-	r.trip.env.ResponseShares.Release(req.ClientAddr, int64(bytes))
-	req.Client.Server().Release(req.ClientAddr, bytes)
+func (m eventMemory) release(bytes int) {
+	m.shares.Release(m.payer, int64(bytes))
+	m.server.Release(m.payer, bytes)
 }

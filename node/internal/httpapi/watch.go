@@ -243,12 +243,12 @@ func (w *watch) sendRound(ctx context.Context, out io.Writer, now kv.Summary, in
 func (w *watch) heartbeat(isFirst bool) []byte {
 	b := append(make([]byte, 0, 128), protocol.EventID...)
 	b = append(b, w.feed.positionText(w.at.since)...)
-	b = append(b, "\nevent: heartbeat\n"...)
+	b = append(b, protocol.HeartbeatName...)
 	if isFirst {
 		b = append(b, "retry: 500\n"...) // browsers wait for seconds by default
 	}
 
-	b = append(b, `data: {"confirmed_ms":`...)
+	b = append(b, protocol.HeartbeatData...)
 	b = strconv.AppendInt(b, w.confirmed.Sub(w.start).Milliseconds(), 10)
 	return append(b, "}\n\n"...)
 }

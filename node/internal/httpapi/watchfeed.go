@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
@@ -21,11 +22,7 @@ const (
 	// shareTime is how long a round stays available to other watches. The TTLs in it age meanwhile.
 	shareTime = 100 * time.Millisecond
 
-	// The watches of a busy prefix pause between rounds, for longer if there are many of them. They would
-	// otherwise take the CPU from the writes, only to send more and smaller events.
-	pausePerWatch = 200 * time.Microsecond
-	minPause      = 2 * time.Millisecond
-	maxPause      = 25 * time.Millisecond
+	minPause = 2 * time.Millisecond // between rounds; see protocol.WatchPause
 )
 
 // feeds holds what an API's watches share.
@@ -154,7 +151,7 @@ func (f *feed) positionText(p kv.Position) string { return p.Text(f.cluster, f.q
 
 // minInterval returns the least time between the starts of a watch's rounds.
 func (f *feed) minInterval() time.Duration {
-	return min(max(time.Duration(f.watches.Load())*pausePerWatch, minPause), maxPause)
+	return max(protocol.WatchPause(f.watches.Load()), minPause)
 }
 
 // nextRound returns the round that takes w to a state that has the summary now or has reached index. It
