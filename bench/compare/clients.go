@@ -40,7 +40,8 @@ func clientSuite() suite {
 	for _, op := range clientOps {
 		s.groups = append(s.groups, group{"client-" + op.name, op.measure})
 	}
-	s.groups = append(s.groups, group{"client-contended-lock", measureContendedLock}, group{"client-documents", measureDocuments})
+	s.groups = append(s.groups,
+		group{"client-contended-lock", measureContendedLock}, group{"client-documents", measureDocuments}, group{"client-watchers", measureWatchers})
 	return s
 }
 
@@ -50,7 +51,7 @@ func clientTargets() (targets []benchmark.Target) {
 			targets = append(targets, op.targets(n)...)
 		}
 	}
-	return slices.Concat(targets, contendedLockTargets(), documentTargets())
+	return slices.Concat(targets, contendedLockTargets(), documentTargets(), watcherTargets())
 }
 
 // targets returns the ratios to report for n goroutines. Those that weren't measured are ignored.

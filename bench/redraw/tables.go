@@ -25,6 +25,7 @@ func docTables(read reader) map[string]string {
 		"large":     largeTable(faults, read("scale")),
 		"clients":   clientTable(clients, read("slow-fsync/clients")),
 		"documents": documentTable(clients),
+		"watchers":  watcherTable(clients),
 		"slower":    slowerSizes(clients),
 		"proxy":     proxyTable(read("proxy")),
 		"relay":     relayTable(read("proxy")),
@@ -156,10 +157,41 @@ func headlineClients(r benchmark.Results) string {
 	var rows [][]string
 	for _, op := range slices.Insert(slices.Clone(headlineOps), 2, headlineDocuments...) {
 		if cells := ratios(s, r, op.name+sharedClient, 1, 64); cells[1] != "" {
-			rows = append(rows, append([]string{op.text}, cells...))
+			rows = append(rows, slices.Concat([]string{op.text}, cells, []string{""}))
 		}
 	}
-	return s.Table([]string{"", "one goroutine", "64 sharing a client"}, rows)
+
+	// The other rows are better if they are higher, so this one shows speed instead of delay.
+	a := audiences[0]
+	delay := r.Figure(benchmark.Key{Workload: a.name + watchDelay, Connections: a.watchers}, benchmark.Ratio)
+	delay.Median = 1 / delay.Median
+	rows = append(rows, []string{"watching a prefix", "", "", s.Median(delay, "")})
+	return s.Table([]string{"", "one goroutine", "64 sharing a client", "1,000 watchers"}, rows)
+}
+
+// These follow an audience's name in the names of its ratios.
+const (
+	watchDelay = ", delay / etcd's"
+	watchCPU   = ", CPU / etcd's"
+)
+
+var audiences = []struct {
+	label
+	watchers int
+}{
+	{label{"watch one prefix, 3 writes/s", "1,000 of one prefix, 3 writes/s"}, 1000},
+	{label{"watch one prefix, 10 writes/s", "200 of one prefix, 10 writes/s"}, 200},
+	{label{"watch one prefix, 200 writes/s", "8 of one prefix, 200 writes/s"}, 8},
+	{label{"watch a prefix each, 100 writes/s", "200 with a prefix each, 100 writes/s"}, 200},
+}
+
+func watcherTable(r benchmark.Results) string {
+	s := &benchmark.Sheet{Precise: true}
+	var rows [][]string
+	for _, a := range audiences {
+		rows = append(rows, slices.Concat([]string{a.text}, ratios(s, r, a.name+watchDelay, a.watchers), ratios(s, r, a.name+watchCPU, a.watchers)))
+	}
+	return s.Table([]string{"watchers", "delay", "CPU time"}, rows)
 }
 
 var headlineDocuments = []label{{"get-json-4kB", "reads of a 4 kB document"}, {"put-json-4kB", "writes of a 4 kB document"}}

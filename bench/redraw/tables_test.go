@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/bench/benchmark"
@@ -19,5 +20,16 @@ func TestEverySizeAtWhichEtcdIsFasterIsListed(t *testing.T) {
 	const want = "etcd is faster at reads of 100 kB from 16 goroutines, and writes of 1 MB from one goroutine.\n"
 	if got := slowerSizes(benchmark.Summarize(round)); got != want {
 		t.Errorf("slowerSizes = %q, want %q", got, want)
+	}
+}
+
+func TestHeadlineShowsHowManyTimesSoonerWatchersSeeAWrite(t *testing.T) {
+	t.Parallel()
+	round := new(benchmark.Round)
+	round.Record(benchmark.Key{Workload: audiences[0].name + watchDelay, Connections: 1000}, benchmark.Values{benchmark.Ratio: 0.4})
+
+	const want = "| watching a prefix |  |  | 2.5 |"
+	if got := headlineClients(benchmark.Summarize(round)); !strings.Contains(got, want) {
+		t.Errorf("the table lacks %q:\n%s", want, got)
 	}
 }
