@@ -75,7 +75,7 @@ func addFakeNode(t *testing.T, c *Cluster, r healthcheck.Report) {
 	}))
 	t.Cleanup(s.Close)
 
-	c.monitor.Add(r.ID, s.Listener.Addr().String(), healthcheck.DefaultChecks())
+	c.monitor.Add(r.ID, s.Listener.Addr().String(), healthcheck.DefaultChecks(), false)
 	c.monitor.Started(r.ID)
 	harness.Until(t, r.ID+" is ready", func() bool { return c.monitor.Node(r.ID).IsReady() })
 }
