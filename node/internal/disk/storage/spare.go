@@ -52,16 +52,20 @@ func (s *spare) grow(bytes uint64) {
 	}
 }
 
-// release returns the space to the file system. If that fails, the caller finds the disk still full.
-func (s *spare) release() {
-	if size, _ := s.size(); size < disk.MinFreeBytes {
-		return
+// release returns the space to the file system, and reports whether it has freed any.
+func (s *spare) release() bool {
+	before, _ := s.size()
+	if before < disk.MinFreeBytes {
+		return false
 	}
 
 	f, err := os.OpenFile(s.path, os.O_WRONLY|os.O_TRUNC, 0)
 	if err != nil {
-		return
+		return false
 	}
 	defer f.Close() // nothing was written
 	_ = f.Sync()    // some file systems only free the space after a sync
+
+	after, _ := s.size()
+	return after < before
 }
