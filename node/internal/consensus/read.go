@@ -71,14 +71,6 @@ func (g *Group) HasWritesBefore(t time.Time) bool {
 	return c != nil && c.reads.Freshness.HasWritesBefore(t)
 }
 
-// RecordEventualRead notes that a read has used State without asking the leader. A follower only hurries to
-// learn of a busy log's commits if someone benefits.
-func (g *Group) RecordEventualRead() {
-	if c := g.running.Load(); c != nil {
-		c.reads.RecordEventualRead()
-	}
-}
-
 // AwaitOwnCommits is like AwaitReadIndex but saves the leader a round trip by not confirming its
 // leadership. It waits until State includes everything this node has committed, and returns the
 // term in which the node believes it is the leader. It returns 0 if the node is not the leader or

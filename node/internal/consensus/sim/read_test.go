@@ -77,44 +77,14 @@ func TestIdleFollowersApplyWritePromptly(t *testing.T) {
 	t.Parallel()
 	simulate(t, options{}, func(c *cluster) {
 		leader := c.leader()
-		commitTimeout := c.hosts[leader].config.CommitTimeout
-		writeAndCheck := func() {
+		for range 5 {
 			c.put(leader, "a", nil)
-			time.Sleep(2 * commitTimeout)
+			time.Sleep(2 * c.hosts[leader].config.CommitTimeout)
 			for _, i := range c.followers() {
 				if got, want := c.node(i).AppliedIndex(), c.node(leader).AppliedIndex(); got != want {
 					c.t.Errorf("applied index on %s = %d, want %d", nodeName(i), got, want)
 				}
 			}
-		}
-		for range 5 {
-			time.Sleep(20 * commitTimeout)
-			writeAndCheck()
-		}
-
-		// Once they serve eventual reads, the same goes for writes in quick succession.
-		for _, i := range c.followers() {
-			c.mustRead(i, "a", eventual, "")
-		}
-		for range 5 {
-			writeAndCheck()
-		}
-	})
-}
-
-// With five nodes, each request for the commit index takes a round.
-func TestFollowersWithoutReadersLearnOfCommitsFromTheNextAppend(t *testing.T) {
-	t.Parallel()
-	simulate(t, options{nodes: 5}, func(c *cluster) {
-		leader := c.leader()
-		const writes = 50
-		before := c.readRounds(leader)
-		for range writes {
-			c.put(leader, "a", nil)
-			time.Sleep(2 * c.hosts[leader].config.CommitTimeout)
-		}
-		if rounds := c.readRounds(leader) - before; rounds > writes/5 {
-			c.t.Errorf("the leader ran %d read-index rounds for %d writes, want at most %d", rounds, writes, writes/5)
 		}
 	})
 }

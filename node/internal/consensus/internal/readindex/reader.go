@@ -37,8 +37,7 @@ type Reader struct {
 	reachability reachability
 	Freshness    freshness
 	contact      contact
-	proofs       chan proof  // see applyProofs
-	wasRead      atomic.Bool // see RecordEventualRead
+	proofs       chan proof // see applyProofs
 
 	QuorumRoundCount atomic.Uint64 // number of quorum rounds run, for metrics
 }
@@ -140,18 +139,6 @@ func (r *Reader) MarkFresh(asOf time.Time) {
 	}
 }
 
-// RecordEventualRead notes that a read has used the state without asking the leader; see pollCommitIndex.
-func (r *Reader) RecordEventualRead() {
-	if !r.wasRead.Load() { // a store would make concurrent reads contend
-		r.wasRead.Store(true)
-	}
-}
-
-const (
-	patience   = 5 // times CommitTimeout
-	readMemory = time.Minute
-)
-
 // pollCommitIndex asks the leader for its commit index whenever new entries are still uncommitted
 // after CommitTimeout. This doesn't happen under a steady stream of writes, because each append
 // carries the commit index for the previous ones. raft's own solution is to send empty appends
@@ -159,11 +146,8 @@ const (
 //
 // If any reads are waiting for a change, the first entry after an idle period skips the delay. In
 // that case, we poll immediately and keep polling until CommitTimeout has elapsed.
-//
-// If there have been no such reads and no eventual ones for a while, entries that follow closely on others
-// wait longer, so that the next append usually saves the request.
 func (r *Reader) pollCommitIndex() {
-	var lastCommitAt, lastReadAt time.Time
+	var lastCommitAt time.Time
 	for {
 		var last uint64
 		select {
@@ -172,21 +156,12 @@ func (r *Reader) pollCommitIndex() {
 			return
 		}
 
-		hasWaiters := r.Replica.FSM.HasWaiters()
-		if r.wasRead.Swap(false) || hasWaiters {
-			lastReadAt = time.Now()
-		}
-
 		var eagerUntil time.Time
-		delay := r.CommitTimeout
-		switch idle := time.Since(lastCommitAt); {
-		case hasWaiters && idle > delay:
-			eagerUntil = time.Now().Add(delay)
-		case time.Since(lastReadAt) > readMemory && idle < patience*delay:
-			delay *= patience
+		if r.Replica.FSM.HasWaiters() && time.Since(lastCommitAt) > r.CommitTimeout {
+			eagerUntil = time.Now().Add(r.CommitTimeout)
 		}
 
-		for time.Now().Before(eagerUntil) || clock.Sleep(r.Ctx, delay) {
+		for time.Now().Before(eagerUntil) || clock.Sleep(r.Ctx, r.CommitTimeout) {
 			if r.Replica.Raft.CommitIndex() >= last || r.Replica.Raft.State() != raft.Follower {
 				break
 			}
