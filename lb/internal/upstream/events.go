@@ -24,14 +24,17 @@ const eventEnd = "\n\n"
 
 var eventBufferPool = sync.Pool{New: func() any { return new(bytes.Buffer) }}
 
+// A budget limits the memory that events take.
+type budget interface {
+	reserve(bytes int) bool
+	release(bytes int)
+}
+
 // An eventWriter passes on only whole events of a watch, so that another node's stream can follow at any time.
 // An event that it has no room for is passed on as it arrives.
 type eventWriter struct {
 	out    io.Writer
-	memory interface {
-		reserve(bytes int) bool
-		release(bytes int)
-	}
+	memory budget
 
 	lastID    []byte // of the last event that out has received, or is receiving if isPassing
 	sent      int64

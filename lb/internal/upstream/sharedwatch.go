@@ -18,6 +18,10 @@ const (
 	// maxQueued is how many parcels a subscriber can fall behind before it is dropped.
 	maxQueued = 64
 
+	// maxLag is how long a parcel can wait for a subscriber. A later one leaves, so that a node can skip
+	// states for it, or refuse a token that has been revoked meanwhile.
+	maxLag = 2 * time.Second
+
 	// maxBacklog is how far a shared stream can get ahead of its group's pace.
 	maxBacklog = 2 * time.Second
 )
@@ -30,7 +34,7 @@ var errUnshareable = errors.New("the events are too large or too frequent to sha
 type sharedWatch struct {
 	group  *watchGroup
 	conn   *pool.Conn
-	memory eventMemory
+	memory budget
 	origin time.Time     // from which the stream's heartbeats count
 	done   chan struct{} // closed when the connection has been dropped
 
@@ -51,6 +55,7 @@ type subscriber struct {
 type parcel struct {
 	events    []byte
 	heartbeat heartbeat // the same, if it is one
+	published time.Time
 	users     atomic.Int64
 }
 
@@ -161,7 +166,7 @@ func (w *sharedWatch) publish(events []byte, beat heartbeat) error {
 		return errUnshareable
 	}
 
-	p := &parcel{events: events, heartbeat: beat}
+	p := &parcel{events: events, heartbeat: beat, published: time.Now()}
 	p.users.Add(1)
 	defer w.release(p)
 

@@ -157,6 +157,12 @@ func (r *watchRelay) copyShared(s *stream) error {
 
 	s.waitingSince.Store(int64(time.Since(s.start)))
 	for p := range sub.queue {
+		if time.Since(p.published) > maxLag {
+			w.release(p)
+			r.pace.add(time.Now(), busyMemory)
+			return nil
+		}
+
 		s.waitingSince.Store(0)
 		events := p.events
 		if p.heartbeat.event != nil {
