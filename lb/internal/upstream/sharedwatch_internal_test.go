@@ -59,3 +59,24 @@ func TestLateSubscriberSkipsItsQueue(t *testing.T) {
 		})
 	}
 }
+
+// It would soon have to leave again, in the middle of a round, and might never reach a consistent state.
+func TestSlowClientKeepsItsOwnStream(t *testing.T) {
+	t.Parallel()
+	for delay, want := range map[time.Duration]bool{time.Millisecond: true, calmBacklog: false} {
+		synctest.Test(t, func(t *testing.T) {
+			g := &watchGroup{open: &sharedWatch{subscribers: make(map[*subscriber]struct{}), lastID: []byte("a")}}
+			g.members.Store(2)
+			g.open.add()
+
+			r := &watchRelay{trip: &Trip{}, events: eventWriter{out: &slowClient{delay: delay}, hasHeartbeat: true}}
+			b, _ := readBatch(strings.NewReader("id: a\ndata: {}\n\n")) // cannot fail
+			if err := r.forward(b); err != nil {
+				t.Fatal(err)
+			}
+			if got := r.subscribe(&stream{all: &Streams{}}, g, nil); got != want {
+				t.Errorf("%v per write: subscribed = %t, want %t", delay, got, want)
+			}
+		})
+	}
+}

@@ -98,7 +98,7 @@ func (r *watchRelay) relayStream() error {
 
 	body := t.response.Body(s.conn.Reader, 0)
 	err := readWatch(s.conn, body, s.await, func(b batch, goesOn bool) error {
-		if b.writeTo(&r.events) != nil {
+		if r.forward(b) != nil {
 			return ErrClientStalled
 		}
 		if goesOn && r.subscribe(s, group, body) {
@@ -119,6 +119,16 @@ func (r *watchRelay) relayStream() error {
 	}
 	t.Discard()
 	t.untrackLongRunning()
+	return err
+}
+
+// forward sends part of the watch's own stream to the client. A client that holds it up for more than half of
+// the time is too slow for a shared one.
+func (r *watchRelay) forward(b batch) error {
+	start := time.Now()
+	err := b.writeTo(&r.events)
+	end := time.Now()
+	r.pace.add(end, 2*end.Sub(start))
 	return err
 }
 
