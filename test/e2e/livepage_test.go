@@ -309,12 +309,22 @@ func TestLivePageHidesKeysThatAnonymousClientsCannotRead(t *testing.T) {
 	}
 	defer events.Body.Close()
 
-	// The page only shows slow requests.
-	c.Nodes[0].Signal(syscall.SIGSTOP)
-	time.AfterFunc(100*time.Millisecond, func() { c.Nodes[0].Signal(syscall.SIGCONT) })
-	if status := c.Do(http.MethodPut, url, "1").Status; status != http.StatusOK {
-		t.Fatalf("anonymous write: status = %d, want 200", status)
-	}
+	// The page only shows slow requests. On a busy machine, a write can miss the pause, so repeat it until it is slow.
+	harness.Until(t, "a slow write", func() bool {
+		resumed := make(chan struct{})
+		defer func() { <-resumed }()
+		c.Nodes[0].Signal(syscall.SIGSTOP)
+		time.AfterFunc(300*time.Millisecond, func() {
+			c.Nodes[0].Signal(syscall.SIGCONT)
+			close(resumed)
+		})
+
+		start := time.Now()
+		if status := c.Do(http.MethodPut, url, "1").Status; status != http.StatusOK {
+			t.Fatalf("anonymous write: status = %d, want 200", status)
+		}
+		return time.Since(start) > 200*time.Millisecond
+	})
 
 	lines := bufio.NewScanner(events.Body)
 	for lines.Scan() {
