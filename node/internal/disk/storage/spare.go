@@ -3,7 +3,7 @@ package storage
 import (
 	"errors"
 	"os"
-	"sync/atomic"
+	"sync"
 	"syscall"
 
 	"github.com/dengine/dengine/node/internal/disk"
@@ -19,8 +19,11 @@ const spareFile = "log.spare"
 // The space lies beyond the end of an empty file, which therefore costs nothing to copy, and can be
 // deleted at any time. If the file is not empty, it isn't ours.
 type spare struct {
-	path   string
-	failed atomic.Bool // set once growing has failed, as with a quota or without support from the file system
+	path string
+
+	mu     sync.Mutex // held while the file is open
+	failed bool       // set once growing has failed, as with a quota or without support from the file system
+	closed bool
 }
 
 func spareIn(dir *datadir.Dir) *spare { return &spare{path: dir.File(spareFile)} }
@@ -36,7 +39,9 @@ func (s *spare) size() (bytes uint64, ok bool) {
 
 // grow sets aside the given number of bytes in total, if it can.
 func (s *spare) grow(bytes uint64) {
-	if size, ok := s.size(); !ok || bytes < size+disk.MinFreeBytes || s.failed.Load() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if size, ok := s.size(); !ok || bytes < size+disk.MinFreeBytes || s.failed || s.closed {
 		return
 	}
 
@@ -47,15 +52,17 @@ func (s *spare) grow(bytes uint64) {
 	defer f.Close() // nothing was written
 
 	if disk.Allocate(f, int64(bytes)) != nil {
-		s.failed.Store(true)
+		s.failed = true
 		_ = f.Truncate(0) // release tries again
 	}
 }
 
 // release returns the space to the file system, and reports whether it has freed any.
 func (s *spare) release() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	before, _ := s.size()
-	if before < disk.MinFreeBytes {
+	if before < disk.MinFreeBytes || s.closed {
 		return false
 	}
 
@@ -68,4 +75,12 @@ func (s *spare) release() bool {
 
 	after, _ := s.size()
 	return after < before
+}
+
+// close waits for any use of the file, and prevents more. A shutdown abandons the goroutine that adjusts the
+// spare, which would otherwise keep the disk busy after the node has let go of its directory.
+func (s *spare) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closed = true
 }
